@@ -222,6 +222,18 @@ def test_every_cdef_function_states_its_error_contract(path: Path) -> None:
     assert not silent
 
 
+NOEXCEPT = re.compile(
+    r"^( *)cp?def [^\n(]*?(\w+)\([^:]*\) noexcept[^\n]*:.*\n((?:\1 .*\n|\n)*)", re.MULTILINE
+)
+RAISES = re.compile(r"^ *(assert |invariant\()", re.MULTILINE)
+
+
+@pytest.mark.parametrize("path", [p for p in CYTHON if p.is_relative_to(CORE)], ids=name_of)
+def test_no_check_is_in_a_function_that_cannot_raise(path: Path) -> None:
+    """Cython would print the error there, and continue."""
+    assert not [name for _, name, body in NOEXCEPT.findall(path.read_text()) if RAISES.search(body)]
+
+
 @pytest.mark.parametrize("path", CYTHON, ids=name_of)
 def test_directives_are_set_in_setup_py(path: Path) -> None:
     text = path.read_text()

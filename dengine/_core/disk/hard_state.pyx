@@ -6,6 +6,7 @@ from libc.string cimport memcmp, memcpy, memset, strerror
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fault cimport FORMAT
 from dengine._core.base.interfaces cimport CACHE_INTACT, CACHE_LOST, CACHE_UNTRACKED, iovec
+from dengine._core.base.invariant cimport invariant
 from dengine._core.disk.jobs cimport is_disk_full, write_all
 
 from os import fsdecode
@@ -87,8 +88,8 @@ cdef class Meta:
                 "vote is lost; run `dengine repair` for a single-node cluster, or `dengine rejoin` "
                 "for a member of a larger one")
         self.state = slots[best]
-        assert faults[1 - best] or slots[1 - best].sequence <= self.state.sequence, (
-            "the newest valid slot must be used")
+        invariant(faults[1 - best] or slots[1 - best].sequence <= self.state.sequence,
+                  "the newest valid hard state is used")
         memcpy(&self.extension, pages + best * PAGE + EXTENSION_AT, sizeof(SlotExtension))
         if (self.extension.magic != EXTENSION_MAGIC
                 or self.extension.crc != extension_crc(&self.extension)):
@@ -153,8 +154,8 @@ cdef class Meta:
                 or memcmp(&previous, &self.state, sizeof(previous))):
             self.save_now()
         self.start = self.state.sequence
-        assert self.recovery_reason is None or (<MetaSlot *>self.hard.page).recovering, (
-            "the recovering flag must be saved first")
+        invariant(self.recovery_reason is None or (<MetaSlot *>self.hard.page).recovering,
+                  "the recovering flag is saved before a run begins")
         # Only now that the recovering flag is on disk: from here on, the next start trusts the
         # cache state of this run.
         self.io.set_cache_state(self.io.ctx, self.fd, CACHE_INTACT)
@@ -192,7 +193,7 @@ cdef class Meta:
             return 0
         self.state.dirty = 0
         self.state.known = max(known, self.state.known)
-        assert self.state.recovering == recovering, "a clean shutdown must keep the flag"
+        invariant(self.state.recovering == recovering, "a clean shutdown keeps the recovering flag")
         try:
             return self.save_now()
         except StorageError:

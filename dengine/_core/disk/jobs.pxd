@@ -10,6 +10,9 @@ from dengine._core.base.interfaces cimport PAGE, Io, Job, Position, iovec
 cdef enum:
     SEGMENT_DATA = 3 * PAGE     # a header and two watermarks precede the first record
 
+cdef extern from "<errno.h>" nogil:
+    enum: ENOTRECOVERABLE
+
 cdef extern from "native.h" nogil:
     uint64_t load_acquire(const uint64_t *at)
     void store_release(uint64_t *at, uint64_t x)
@@ -54,6 +57,9 @@ ctypedef struct SyncState:
     # errno of a failed write or sync, set with release by any thread, including the driver. No
     # further I/O is attempted once it is set.
     uint64_t failed
+    # The invariant that a job would have violated, or NULL. It is set before `failed`, which is
+    # then ENOTRECOVERABLE.
+    const char *violated
     # errno of an overwrite that ran out of space (on a copy-on-write file system). That write and
     # all later ones must be redone after the driver resets this to 0, which it only does while no
     # job is queued.

@@ -101,7 +101,9 @@ cdef int write_mark(SyncState *m, const Io *io, int fd) noexcept nogil:
     cdef char page[PAGE]
     cdef iovec part
     cdef int64_t at = PAGE * (1 + (m.sequence + 1) % 2)
-    assert at != PAGE * (1 + <int64_t>m.sequence % 2), "must not overwrite the newest watermark"
+    cdef int64_t newest_at = PAGE * (1 + m.sequence % 2)
+    if at == newest_at:
+        return violated(m, "the newest watermark is never overwritten")
     mark_encode(page, &m.done, m.sequence + 1)
     part.iov_base = page
     part.iov_len = PAGE
@@ -147,8 +149,10 @@ cdef int sync(Job *job, const Io *io) noexcept nogil:
         else:                                       # the log rolled and queued a full sync
             job.kind = 0
             return 0
-    assert job.position.epoch >= epoch, "segments must be synced in order"
-    assert memcmp(&m.done, &done, sizeof(Position)) == 0, "a watermark must cover only past syncs"
+    if job.position.epoch < epoch:
+        return violated(m, "segments are synced in order")
+    if memcmp(&m.done, &done, sizeof(Position)):
+        return violated(m, "a watermark covers only completed syncs")
     # The name of a new segment may not be durable yet.
     if job.position.epoch > max(epoch, load_acquire(&m.dir_synced_epoch)):
         error = FAILPOINT(b"flush.name") or sync_directory(m.log_dir, io)
@@ -203,6 +207,13 @@ cdef void fail(SyncState *m, const Io *io, int error) noexcept nogil:
     if m.hard != NULL:
         io.set_cache_state(io.ctx, m.hard.fd, CACHE_LOST)   # in memory only, so it cannot block
     store_release(&m.failed, error)
+
+
+cdef int violated(SyncState *m, const char *rule) noexcept nogil:
+    """Stop all later I/O and return an errno. Log.check_flusher then raises InvariantError."""
+    m.violated = rule
+    store_release(&m.failed, ENOTRECOVERABLE)
+    return ENOTRECOVERABLE
 
 
 cdef void persist_failure(HardState *h, const Io *io) noexcept nogil:
@@ -328,7 +339,8 @@ cdef inline bint is_in_order(const Job *job) noexcept nogil:
 cdef void run(Job *job, const Io *io) noexcept nogil:
     cdef SyncState *m = <SyncState *>job.state
     job.error = <int>(load_acquire(&m.failed) or load_acquire(&m.stuck)) if m != NULL else 0
-    assert job.error or is_in_order(job), "a save must write slot 0, then the same data to slot 1"
+    if job.error == 0 and not is_in_order(job):
+        job.error = violated(m, "the hard state is written to slot 0, and then to slot 1")
     if job.error == 0 and job.kind & JOB_WRITE and job.position.offset and hides_truncation(
             io, job.fd, job.position.offset, job.size):
         job.error = ENODATA
@@ -348,9 +360,10 @@ cdef void run(Job *job, const Io *io) noexcept nogil:
     if m != NULL and job.error and load_acquire(&m.stuck) == 0:
         if load_acquire(&m.failed) == 0:
             fail(m, io, job.error)
-        persist_failure(m.hard, io)
-        assert m.hard == NULL or m.hard.failure_saved, "a failure must be persisted"
-    assert m == NULL or job.error == 0 or m.failed or m.stuck, "a failure must block later jobs"
+        if m.violated == NULL:
+            persist_failure(m.hard, io)
+    if m != NULL and job.error and not (load_acquire(&m.failed) or load_acquire(&m.stuck)):
+        job.error = violated(m, "a failed write or sync stops all later ones")
     if job.kind & JOB_CREATE:
         job.error = create_file(job, io)
     if job.kind & JOB_EXTEND:

@@ -7,7 +7,8 @@
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from dengine._core.base.fields cimport padded
-from dengine._core.base.interfaces cimport RECORD_HEADER, DiskSpace, Io, Job, Position, likely
+from dengine._core.base.interfaces cimport (RECORD_HEADER, SPACE_NONE, DiskSpace, Io, Job, Position,
+                                            likely)
 from dengine._core.disk.jobs cimport SyncState
 from dengine._core.disk.preallocation cimport Preallocator, Segment
 from dengine._core.disk.recovery cimport RecoveredLog
@@ -94,6 +95,9 @@ cdef class Log:
     # removed. Up to `spare` bytes of entries after `needed` are kept for lagging peers.
     cdef bint compact(self, uint64_t to, uint64_t needed, uint64_t spare) except -1
     cdef int finished(self, const Job *job, uint64_t now_us) except -1      # handle a flusher job
+    # Raise InvariantError if the flusher has stopped on a violated invariant. Call this before
+    # taking any of its errors for a failure of the disk.
+    cdef int check_flusher(self) except -1
     # Return whether `size` bytes of records can be appended, after a truncation if `cut`. True
     # guarantees space in the active segment, a prepared one or the reserve. May allocate a file.
     cdef bint can_append(self, size_t size, bint cut) except -1
@@ -102,9 +106,9 @@ cdef class Log:
     cdef bint can_append_urgent(self, size_t size, bint cut) except -1
     # Return the current DiskSpace. A full log accepts data again once everything is written and
     # both the next segment and the reserve exist.
-    cdef DiskSpace update_disk_space(self) noexcept
+    cdef DiskSpace update_disk_space(self) except? SPACE_NONE
     # Return the highest index that this node may acknowledge under its persistence strategy.
-    cdef uint64_t durable(self, uint64_t now_us) noexcept
+    cdef uint64_t durable(self, uint64_t now_us) except? 0
 
     # Find contiguous records from `first` up to `last` and about max_bytes, at least one. The two
     # newest segments may be read from disk. Return the size, or 0 if the background worker must
@@ -114,7 +118,7 @@ cdef class Log:
     # Find the file range of written records from `first` up to `last` and about max_bytes, at least
     # one. Return its size, or 0 if the log does not contain `first`.
     cdef size_t locate(self, uint64_t first, uint64_t last, size_t max_bytes, int *fd,
-                       int64_t *offset, uint64_t *count) noexcept
+                       int64_t *offset, uint64_t *count) except? 0
     cdef const char *record(self, uint64_t index) except NULL   # from memory or from its file
     cdef uint32_t crc_at(self, uint64_t index) except? 0xFFFFFFFF
 

@@ -13,10 +13,12 @@ from dengine._core.base.fields cimport padded
 from dengine._core.base.interfaces cimport (DISK_FIRST, JOB_SYNC, JOB_WRITE, MEM_FIRST, PAGE,
                                             RECORD_HEADER, SPACE_AMPLE, SPACE_NONE, SPACE_RESERVE,
                                             SPACE_SPENT, iovec, likely, unlikely)
+from dengine._core.base.invariant cimport invariant
 from dengine._core.base.memory cimport grown
 from dengine._core.base.stopwatch cimport coarse_us
-from dengine._core.disk.jobs cimport (SEGMENT_DATA, hides_truncation, is_disk_full, is_truncated,
-                                      load_acquire, publish, refresh_mark, store_release, write_all)
+from dengine._core.disk.jobs cimport (ENOTRECOVERABLE, SEGMENT_DATA, hides_truncation, is_disk_full,
+                                      is_truncated, load_acquire, publish, refresh_mark,
+                                      store_release, write_all)
 from dengine._core.disk.record cimport ENTRY_CONFIG, ENTRY_NOOP, Record, record_encode
 from dengine._core.disk.recovery cimport remove_stale, repair
 from dengine._core.disk.segments cimport header_encode, measure, offset_of, segment_add_record
@@ -152,8 +154,8 @@ cdef class Log:
         segment_add_record(t.segment, t.segment.end)
         t.segment.end += size
         t.size += size
-        assert t.segment.end <= t.segment.size, "a record must fit in one segment"
-        assert term >= self.last_term, "terms must not decrease"
+        invariant(t.segment.end <= t.segment.size, "a record fits in its segment")
+        invariant(term >= self.last_term, "the terms in the log never decrease")
         self.last += 1
         self.last_term = term
         self.last_crc = crc
@@ -242,7 +244,8 @@ cdef class Log:
         self.synced = min(self.synced, to)
         if self.synced == to:
             self.unsynced_us = 0
-        assert self.synced <= self.written <= self.last, "truncated entries must not count"
+        invariant(self.synced <= self.written <= self.last,
+                  "truncated entries count as neither written nor synced")
         if self.noop > to:                      # an older no-op may still be unsynced
             self.noop = to if self.first_noop <= to else 0
         return 0
@@ -276,8 +279,9 @@ cdef class Log:
             bytes -= s.size
             if self.prealloc.full:
                 self.prealloc.retry_us = 0      # space is being freed: retry now
-            assert self.segments.live[1].first <= to + 1, "a snapshot must cover removed entries"
-            assert s.epoch < self.synced_epoch, "a watermark must not refer to a removed file"
+            invariant(self.segments.live[1].first <= to + 1,
+                      "a snapshot covers every removed entry")
+            invariant(s.epoch < self.synced_epoch, "no watermark refers to a removed segment")
             self.segments.drop_oldest()
             removed = True
         return removed
@@ -287,7 +291,7 @@ cdef class Log:
         while self.oldest != NULL:
             t = self.oldest
             self.oldest = t.next
-            assert not t.in_flight, "a discarded tail must not be in flight"
+            invariant(not t.in_flight, "discarded records are not being written")
             tail_free(t)
         self.filling = NULL
         while self.segments.count:
@@ -519,10 +523,11 @@ cdef class Log:
             self.skipped |= job.kind == JOB_SYNC
             return self.prealloc.on_shortage(job.error, "written", True)
         self.prealloc.check(job.error, "synced" if job.kind & JOB_SYNC else "written")
-        assert job.error == 0, "a failed job must not count"
+        invariant(job.error == 0, "a failed write or sync does not count")
         if index:
             index = min(index, self.segments.live_until(job.position.epoch))
-        assert index <= min(self.last, job.position.index), "index exceeds what the job covered"
+        invariant(index <= min(self.last, job.position.index),
+                  "a write or sync counts only for the entries that it covered")
         if job.kind & JOB_WRITE and t != NULL:
             t.in_flight = False
             t.written = t.size
@@ -535,14 +540,20 @@ cdef class Log:
                 publish(&self.sync_state, &job.position)
             self.retire()
         if job.kind & JOB_SYNC:
-            assert is_next(self, job), "earlier segments must be synced first"
+            invariant(is_next(self, job), "segments are synced in order")
             if self.synced_epoch == job.position.epoch:
                 self.marked_epoch = job.position.epoch
             self.synced_epoch = job.position.epoch
             if index > self.synced:
                 self.synced = index
             self.unsynced_us = job.from_us if self.last > self.synced else 0
-        assert self.synced <= self.written <= self.last, "entries must be written before synced"
+        invariant(self.synced <= self.written <= self.last,
+                  "an entry is written before it is synced")
+        return 0
+
+    cdef int check_flusher(self) except -1:
+        if load_acquire(&self.sync_state.failed) == ENOTRECOVERABLE and self.sync_state.violated:
+            invariant(False, self.sync_state.violated)
         return 0
 
     cdef bint can_append(self, size_t size, bint cut) except -1:
@@ -577,7 +588,7 @@ cdef class Log:
             return size <= max(here, next) or size + noops <= last
         return size + noops <= max(here, next) or (size <= here and noops <= next)
 
-    cdef DiskSpace update_disk_space(self) noexcept:
+    cdef DiskSpace update_disk_space(self) except? SPACE_NONE:
         cdef Preallocator prealloc = self.prealloc
         cdef bint stuck = load_acquire(&self.sync_state.stuck) != 0
         if (prealloc.full and prealloc.prepared != NULL and prealloc.reserve != NULL
@@ -590,7 +601,7 @@ cdef class Log:
             return SPACE_NONE
         return SPACE_RESERVE if self.has_space_for(NEW_TERM, False) else SPACE_SPENT
 
-    cdef uint64_t durable(self, uint64_t now_us) noexcept:
+    cdef uint64_t durable(self, uint64_t now_us) except? 0:
         cdef uint64_t index
         if self.strategy == DISK_FIRST:
             return self.synced
@@ -599,11 +610,12 @@ cdef class Log:
             index = min(index, max(self.first_noop - 1, self.synced))
         if self.unsynced_us and now_us > self.unsynced_us + self.max_unflushed_us:
             index = min(index, self.synced)
-        assert index <= self.written, "unwritten entries must not count"
-        assert index <= self.synced or self.noop <= self.synced or index < self.first_noop, (
-            "an unsynced no-op must not count")
-        assert index <= self.synced or self.unsynced_us == 0 or (
-            now_us <= self.unsynced_us + self.max_unflushed_us), "entries unsynced for too long"
+        invariant(index <= self.written, "only a written entry counts as durable")
+        invariant(index <= self.synced or self.noop <= self.synced or index < self.first_noop,
+                  "a no-op counts as durable only once it is synced")
+        invariant(index <= self.synced or self.unsynced_us == 0
+                  or (now_us <= self.unsynced_us + self.max_unflushed_us),
+                  "an entry whose sync is overdue does not count as durable")
         return index
 
     cdef void position(self, const Tail *t, uint64_t commit, Position *to) noexcept:
@@ -645,9 +657,9 @@ cdef class Log:
         return self.segments.find_slice(s, offset, left)
 
     cdef size_t locate(self, uint64_t first, uint64_t last, size_t max_bytes, int *fd,
-                       int64_t *offset, uint64_t *count) noexcept:
+                       int64_t *offset, uint64_t *count) except? 0:
         last = max(first, min(last, self.written))
-        assert last == first or last <= self.written, "only written records can be read from disk"
+        invariant(last == first or last <= self.written, "only written records are read from disk")
         return self.segments.locate(first, last, max_bytes, fd, offset, count)
 
     cdef size_t span(self, uint64_t first, uint64_t last, size_t max_bytes, const char **at,

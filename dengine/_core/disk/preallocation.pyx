@@ -7,6 +7,7 @@ from libc.string cimport memcpy, memset, strerror, strlen
 
 from dengine._core.base.interfaces cimport (CLAIM_TAKEN, CLAIM_WRITING, JOB_CREATE, JOB_EXTEND,
                                             JOB_RENAME, JOB_ZEROS, PAGE, unlikely)
+from dengine._core.base.invariant cimport invariant
 from dengine._core.disk.budget cimport SEGMENT_FIRST
 from dengine._core.disk.jobs cimport (SEGMENT_DATA, add_acq_rel, pthread_mutex_destroy,
                                       pthread_mutex_init, run)
@@ -134,7 +135,7 @@ cdef class Preallocator:
             s, self.prepared = self.prepared, NULL
         else:
             s = self.take_reserve(whole_pages(SEGMENT_DATA + size))
-        assert s.size >= SEGMENT_DATA + size, "the record must fit"
+        invariant(s.size >= SEGMENT_DATA + size, "a new segment has space for its first record")
         return s
 
     cdef bint fits(self, size_t size) except -1:
@@ -236,7 +237,7 @@ cdef class Preallocator:
         if (self.prepared != NULL or self.creating != NULL or s.size != self.due_size()
                 or s.size > RESERVE or not self.budget.allows(growth(s.size, active))):
             return False
-        assert active == NULL or s.epoch != active.epoch, "cannot recycle the active segment"
+        invariant(active == NULL or s.epoch != active.epoch, "the active segment is never recycled")
         self.creating = self.allocator.slot()
         self.init_create_job(self.creating, self.next_epoch, s.size, self.path(s.epoch))
         self.creating.fd = s.fd

@@ -14,6 +14,7 @@ from libc.string cimport memcmp, memset
 from dengine._core.base.fault cimport FAILPOINT, FORMAT
 from dengine._core.base.fields cimport padded
 from dengine._core.base.interfaces cimport MAX_RECORD, PAGE, Io, iovec
+from dengine._core.base.invariant cimport invariant
 from dengine._core.base.memory cimport grown
 from dengine._core.disk.jobs cimport SEGMENT_DATA, mark_decode, persist_failure, write_all
 from dengine._core.disk.preallocation cimport Preallocator, Segment, segment_free, segment_new
@@ -218,7 +219,7 @@ cdef class Recovery:
         assert self.base.index == 0 or self.crc_at(self.base.index) == self.base.crc, (
             "the log must contain the snapshot's last entry")
         end = self.found.last
-        assert end == self.found.terms.last, "every entry must have a term"
+        invariant(end == self.found.terms.last, "every recovered entry has a term")
         self.found.commit = min(self.found.mark.commit, end)
         # A watermark with a lower term belongs to a log that the snapshot replaced.
         if not self.reached_mark and mark.index > self.base.index and mark.term >= self.base.term:
@@ -231,7 +232,8 @@ cdef class Recovery:
         if end < self.base.newest:
             self.corrupt(f"the snapshot at entry {self.base.newest} is damaged, and "
                          f"{fsdecode(self.prealloc.directory)} ends at entry {end}")
-        assert self.found.corrupt or end >= max(known, self.base.newest), "undetected entry loss"
+        invariant(self.found.corrupt or end >= max(known, self.base.newest),
+                  "recovery reports every loss of synced entries")
         return 0
 
     cdef int suspect(self, str what) except -1:

@@ -8,6 +8,7 @@ from dengine._core.base.fault cimport FORMAT
 from dengine._core.base.fields cimport padded
 from dengine._core.base.interfaces cimport (JOB_UNMAP, MAP_NEVER, PAGE, Job, Mapping, likely,
                                             unlikely)
+from dengine._core.base.invariant cimport invariant
 from dengine._core.base.memory cimport grown
 from dengine._core.base.stopwatch cimport coarse_us
 from dengine._core.disk.jobs cimport SEGMENT_DATA
@@ -116,10 +117,11 @@ cdef class Segments:
     cdef int push(self, Segment *s) except -1:
         self.live = <Segment **>grown(self.live, self.count + 1, &self.capacity,
                                       sizeof(Segment *), 16)
-        assert self.count == 0 or self.live[self.count - 1].epoch < s.epoch, "epochs must increase"
-        assert self.count == 0 or s.first == (
-            self.live[self.count - 1].first + self.live[self.count - 1].count), (
-            "a segment must start where the previous one ends")
+        invariant(self.count == 0 or self.live[self.count - 1].epoch < s.epoch,
+                  "the epochs of segments increase")
+        invariant(self.count == 0
+                  or s.first == (self.live[self.count - 1].first + self.live[self.count - 1].count),
+                  "a segment starts where the previous one ends")
         self.live[self.count] = s
         self.count += 1
         if self.slice_count == 0:               # no follower has lagged recently
@@ -153,7 +155,7 @@ cdef class Segments:
         return self.unmap(s)
 
     cdef int drop_oldest(self) except -1:
-        assert self.count > 1, "cannot remove the active segment"
+        invariant(self.count > 1, "the active segment is never removed")
         self.remove(self.live[0])
         self.count -= 1
         memmove(self.live, self.live + 1, self.count * sizeof(Segment *))

@@ -13,7 +13,7 @@ from dengine._core.raft.members cimport (LEARNER, PROMOTING, VOTER, Members, all
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.progress cimport SNAPSHOT
 
-from dengine.errors import RequestError, UnavailableError
+from dengine.errors import InvariantError, RequestError, UnavailableError
 
 cdef enum:
     # Reserve two slots: one for a departing member, and one for a member not yet known here.
@@ -49,7 +49,11 @@ def change(Driver driver not None, str what not None, uint64_t node, bytes addre
     else:
         raise RequestError(f"unknown membership change {what!r}; use add, promote, remove or "
                            "replace")
-    driver.membership.change(&m)
+    try:
+        driver.membership.change(&m)
+    except InvariantError as error:
+        driver.stop(error)
+        raise
     driver.schedule()
 
 

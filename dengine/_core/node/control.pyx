@@ -9,7 +9,7 @@ from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.quorum cimport stays_voter
 from dengine._core.raft.raft cimport Raft
 
-from dengine.errors import ClosedError, RequestError, UnavailableError
+from dengine.errors import ClosedError, InvariantError, RequestError, UnavailableError
 
 cdef extern from "Python.h":
     unsigned long PyThread_get_thread_ident()
@@ -67,7 +67,11 @@ def transfer_leadership(Driver driver not None, uint64_t to=0) -> int:
     if raft.transfer_target:
         raise RequestError(f"a leadership transfer to node {raft.transfer_target} is in progress; "
                            "wait for it to finish")
-    raft.transfer_leadership(to, core.io.now_us(core.io.ctx))
+    try:
+        raft.transfer_leadership(to, core.io.now_us(core.io.ctx))
+    except InvariantError as error:
+        driver.stop(error)
+        raise
     driver.schedule()
     return to
 

@@ -12,6 +12,7 @@ from dengine._core.base.histogram cimport count_instant, count as count_time
 from dengine._core.base.interfaces cimport (DISK_FIRST, JOB_META, JOB_READ, JOB_WRITE, JOB_ZEROS,
                                             NO_SPACE, PAGE, SPACE_AMPLE, SPACE_NONE, SPACE_RESERVE,
                                             STOPPED, DiskSpace, Link, likely, unlikely)
+from dengine._core.base.invariant cimport invariant
 from dengine._core.base.stopwatch cimport start_stopwatch, stop_stopwatch
 from dengine._core.disk.budget cimport is_due
 from dengine._core.disk.jobs cimport fail, load_acquire
@@ -275,6 +276,7 @@ cdef class Driver:
         if has_finished_job(self.core.flusher.ring):
             self.reap_flusher(now_us)
         if unlikely(load_acquire(&self.core.flusher.ring.failed)):
+            self.core.log.check_flusher()
             self.core.prealloc.check(<int>self.core.flusher.ring.failed, "synced")
         if unlikely(has_finished_job(self.core.prealloc.allocator.ring)):
             self.core.prealloc.reap()
@@ -292,6 +294,8 @@ cdef class Driver:
         cdef Core core = self.core
         cdef Job *job = core.flusher.take()
         while job != NULL:
+            if unlikely(job.error):
+                core.log.check_flusher()
             if job.kind & JOB_META:
                 if unlikely(job.error and load_acquire(&core.log.sync_state.stuck)):
                     core.prealloc.on_shortage(job.error, SAVE_HARD_STATE, True)
@@ -329,6 +333,8 @@ cdef class Driver:
 
     cdef int end_snapshot(self, uint64_t now_us) except -1:
         cdef Core core = self.core
+        if core.checkpoint.writer.violation is not None:
+            raise core.checkpoint.writer.violation
         core.checkpoint.end(now_us)
         core.memory.trim_due_us = 0             # the values that only it kept are free now
         core.prealloc.budget.refresh()
@@ -523,10 +529,10 @@ cdef class Driver:
             self.flush_links()
         # Save a term before writing any of its records.
         if raft.version == raft.saved:
-            assert core.log.last == raft.last and core.log.last_term == raft.terms.last_term(), (
-                "log and Raft disagree on the last entry")
-            assert core.log.last_term <= raft.saved_term, (
-                "wrote a record before saving its term")
+            invariant(core.log.last == raft.last and core.log.last_term == raft.terms.last_term(),
+                      "the log and Raft agree on the last entry")
+            invariant(core.log.last_term <= raft.saved_term,
+                      "a term is saved before its records are written")
             if likely(not stuck):
                 core.log.write(core.flusher, raft.commit, now_us)
             core.log.segments.plan()
@@ -732,7 +738,7 @@ cdef class Driver:
         if unlikely(core.memory.critical) and core.raft.role != LEADER and (
                 core.checkpoint.writer is not None):
             return False                        # the snapshot would keep every replaced value
-        assert end <= core.raft.commit, "applied an uncommitted entry"
+        invariant(end <= core.raft.commit, "only committed entries are applied")
         if state.applied == end:
             return False
         if core.raft.role != LEADER:

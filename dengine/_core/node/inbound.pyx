@@ -12,6 +12,7 @@ from libc.string cimport memcpy
 from dengine._core.base.fields cimport Reader, padded, read_from, take_bytes, take_u32, take_u64
 from dengine._core.base.interfaces cimport (KEYS_FULL, NOT_UPGRADED, NO_SPACE, OK, PAGE,
                                             RECORD_HEADER, V2_MAX_COMMAND, Waiter, unlikely)
+from dengine._core.base.invariant cimport invariant
 from dengine._core.disk.log cimport SMALL, space_for
 from dengine._core.disk.record cimport ENTRY_CONFIG, Record, record_check
 from dengine._core.node.cluster_version cimport WAITING, version_in
@@ -146,10 +147,13 @@ cdef int link_up(Driver driver, int slot, Link link, const Hello *h) except -1:
     core.contacts[slot].removal_sent = False
     core.contacts[slot].number += 1
     driver.membership.send_named(slot)          # it may have changed since the handshake
-    if driver.membership.counts(slot):
-        core.raft.link_up(core.members.id[slot], now)
-    elif core.raft.config_index == 0:
-        bootstrap(driver, now)
+    try:
+        if driver.membership.counts(slot):
+            core.raft.link_up(core.members.id[slot], now)
+        elif core.raft.config_index == 0:
+            bootstrap(driver, now)
+    except InvariantError as error:
+        driver.stop(error)
     return driver.schedule()
 
 
@@ -174,7 +178,8 @@ cdef int bootstrap(Driver driver, uint64_t now) except -1:
         return 0
     for i in range(core.members.count):
         if core.members.id[i] != core.meta.state.node:
-            assert core.contacts[i].last == 0, "bootstrapped with a non-empty directory"
+            invariant(core.members.flags[i] == 0 or core.contacts[i].last == 0,
+                      "a cluster is formed only from empty directories")
             core.members.incarnation[i] = core.contacts[i].incarnation
     config_from(&config, &core.members)
     core.raft.adopt(&config, 0, now)
@@ -206,9 +211,9 @@ cdef object receive(Driver driver, int slot, const Frame *f):
                 fault = f"response for entry {m.index}, which was never sent"
             elif driver.membership.counts(slot) or (
                     f.kind == FRAME_VOTE and driver.membership.accepts_from(slot)):
-                assert (f.kind == FRAME_VOTE
-                        or core.members.incarnation[slot] == core.contacts[slot].incarnation), (
-                    "counted an incarnation that is not in the configuration")
+                invariant(f.kind == FRAME_VOTE
+                          or core.members.incarnation[slot] == core.contacts[slot].incarnation,
+                          "only the incarnations in the configuration count")
                 core.raft.step(&m, now)
         elif f.kind == FRAME_FORWARD:
             fault = on_forward(driver, slot, f, now)
@@ -280,6 +285,8 @@ cdef object on_append(Driver driver, int slot, const Frame *f, uint64_t now):
         return "APPEND frame with invalid terms"
     if not driver.membership.accepts_from(slot):
         return None
+    if is_second_leader(core, &m):
+        return f"APPEND frame for term {m.term}, which node {core.raft.leader} leads"
     at = records
     crc = prev_crc
     term = m.index_term
@@ -314,6 +321,12 @@ cdef object on_append(Driver driver, int slot, const Frame *f, uint64_t now):
     core.raft.step(&m, now)
     append_accepted(driver, records, &m)
     return None
+
+
+cdef bint is_second_leader(Core core, const Message *m) noexcept:
+    """Return whether this node already follows another leader in the term of an append."""
+    return (m.term == core.raft.term and core.raft.role != LEADER
+            and core.raft.leader != 0 and core.raft.leader != m.peer)
 
 
 cdef int drop_if_full(Driver driver, Message *m, size_t size, uint64_t now) except -1:
@@ -378,11 +391,11 @@ cdef int append_accepted(Driver driver, const char *records, const Message *m) e
     cdef const Record *r
     cdef uint64_t _
     if core.raft.cut_to != NO_CUT:
-        assert core.state.applied <= core.raft.cut_to, "truncated an applied entry"
+        invariant(core.state.applied <= core.raft.cut_to, "an applied entry is never truncated")
         core.log.truncate(core.raft.cut_to)
         driver.membership.cut_configs(core.raft.cut_to)
-        assert core.raft.config_index <= core.log.last or len(driver.membership.configs) == 1, (
-            "a truncated configuration is still active")
+        invariant(core.raft.config_index <= core.log.last or len(driver.membership.configs) == 1,
+                  "a truncated configuration does not stay active")
     if core.raft.append_from == 0:
         return 0
     for _ in range(m.count):

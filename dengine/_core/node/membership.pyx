@@ -7,6 +7,7 @@ from libc.stdint cimport int64_t, uint64_t
 from libc.string cimport memset
 
 from dengine._core.base.interfaces cimport Link
+from dengine._core.base.invariant cimport invariant
 from dengine._core.disk.record cimport ENTRY_CONFIG
 from dengine._core.raft.members cimport (LEARNER, OTHER_SELF, PROMOTING, VOTER, allocate_slot,
                                          assign_slots, encode_members, fill_member, is_changing,
@@ -74,7 +75,8 @@ cdef class Membership:
                                             core.meta.state.incarnation)
         self.free_slots(&m)
         changed = assign_slots(&core.members, &m, core.meta.state.node, core.meta.state.incarnation)
-        assert core.members.min_timeout_ms == self.min_timeout_ms, "election timeouts differ"
+        invariant(core.members.min_timeout_ms == self.min_timeout_ms,
+                  "all members have the same minimum election timeout")
         self.on_members_changed(changed, config[0])
         if core.members.flags[slot_in(&core.members, core.meta.state.node)]:
             self.own_config = config[0]
@@ -240,10 +242,11 @@ cdef class Membership:
         if self.address is not None:            # the address may be new or changed
             fill_member(next, own, next.id[own], next.incarnation[own], next.flags[own],
                         self.address)
-        assert core.raft.config_index <= core.raft.commit, "overlapping membership changes"
-        assert 0 < core.raft.noop <= core.raft.commit, "membership change before the no-op commit"
-        assert is_joint(next) or is_joint(&core.members) or same_voters(next, &core.members), (
-            "voters changed without a joint configuration")
+        invariant(core.raft.config_index <= core.raft.commit, "membership changes do not overlap")
+        invariant(0 < core.raft.noop <= core.raft.commit,
+                  "a leader commits in its term before it changes membership")
+        invariant(is_joint(next) or is_joint(&core.members) or same_voters(next, &core.members),
+                  "voters change only through a joint configuration")
         payload = encode_members(next)
         if slot_in(&core.members, OTHER_SELF) >= 0:
             raise InvariantError("this node leads, but another incarnation of it is a member")
@@ -268,7 +271,7 @@ cdef class Membership:
                 m.incarnation[i] = core.contacts[i].incarnation
                 return self.change(&m)
             if m.flags[i] & PROMOTING and m.incarnation[i] and self.has_caught_up(i, now_us):
-                assert core.raft.peers[i].match, "promoted a learner with an empty log"
+                invariant(core.raft.peers[i].match, "a learner catches up before it is promoted")
                 make_voter(&m, i)
                 return self.change(&m)
         return 0

@@ -7,6 +7,7 @@ from libc.string cimport memset
 
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.base.interfaces cimport MAX_MEMBERS, PAGE
+from dengine._core.base.invariant cimport invariant
 from dengine._core.disk.budget cimport Budget
 from dengine._core.disk.log cimport SMALL, fits_in_active
 from dengine._core.disk.preallocation cimport Segment
@@ -154,8 +155,8 @@ cdef class Snapshots:
         h.incarnation = core.meta.state.incarnation
         h.index = index
         h.term = core.raft.terms.at(index)
-        assert index <= core.raft.commit, "snapshot includes uncommitted entries"
-        assert h.term <= core.raft.saved_term, "snapshot has an unsaved term"
+        invariant(index <= core.raft.commit, "a snapshot contains only committed entries")
+        invariant(h.term <= core.raft.saved_term, "a term is saved before its snapshot is written")
         try:
             h.last_crc = core.log.crc_at(index)
         except StorageError:                    # bad block; retry at a later entry
@@ -211,8 +212,8 @@ cdef class Snapshots:
                 needed = min(needed, match)
         if core.log.compact(core.checkpoint.keep, needed, 0 if core.prealloc.full else spare):
             core.raft.compact(core.log.first() - 1)
-            assert core.log.first() <= core.checkpoint.keep + 1, (
-                "compacted an entry that is not in both snapshots")
+            invariant(core.log.first() <= core.checkpoint.keep + 1,
+                      "only entries that both snapshots cover are compacted")
         return 0
 
     cdef int skip_to_snapshot(self, uint64_t to) except -1:
@@ -377,7 +378,8 @@ cdef class Snapshots:
                 self.load_in_place(loader)
             leases = core.state.leases
             config = engine_decode(loader.reader, core.state)
-            assert o.index > core.raft.commit, "snapshot is older than the commit index"
+            invariant(o.index > core.raft.commit,
+                      "an installed snapshot is newer than the commit index")
             FAILPOINT(b"install.log")
             core.log.restart(o.index, o.term, o.last_crc)
             core.checkpoint.replace(o, core.log.bytes_written)

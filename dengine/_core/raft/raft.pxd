@@ -161,7 +161,7 @@ cdef class Raft:
     cdef int start_round(self, uint64_t now_us) noexcept
     # Fill in the next append for a peer, or return False if none is due. m.count is the number of
     # entries available after prev.
-    cdef bint next_append(self, int slot, Message *m) noexcept
+    cdef bint next_append(self, int slot, Message *m) except -1
     cdef void sent(self, int slot, uint64_t count, uint64_t size) noexcept
     # Return whether this node is the leader, its no-op is committed and its lease is valid.
     cdef bint has_valid_lease(self, uint64_t now_us) noexcept
@@ -194,6 +194,7 @@ cdef class Raft:
     cdef void set_config(self, const Config *config) noexcept
     cdef void become_leader(self, uint64_t now_us) noexcept
     cdef void stop_leading(self) noexcept
+    cdef int check_lease(self) except -1
     # Sets `diverged` if a quorum reports that its log differs from this one.
     cdef int on_heard(self, const Message *m, int slot, uint64_t now_us) except -1
     cdef int on_durable(self, const Message *m, int slot, uint64_t now_us) except -1

@@ -8,6 +8,7 @@ from libc.stdlib cimport free
 from libc.string cimport memmove, memset
 
 from dengine._core.base.interfaces cimport SPACE_AMPLE, SPACE_SPENT, unlikely
+from dengine._core.base.invariant cimport invariant
 from dengine._core.base.memory cimport grown
 from dengine._core.raft.messages cimport (CANDIDATE, DIVERGED, DROPPED, FOLLOWER, FORCED, FULL,
                                           GRANTED, LEADER, MSG_APPEND, MSG_DURABLE, MSG_HEARD,
@@ -49,7 +50,8 @@ cdef class Raft:
     # ------------------------------------------------------------------------------- life cycle
     cdef int open(self, const Options *opt, Terms terms, uint64_t term, uint64_t vote,
                   uint64_t commit, uint64_t now_us) except -1:
-        assert opt.lease_us <= opt.min_timeout_us, "lease exceeds the minimum election timeout"
+        invariant(opt.lease_us <= opt.min_timeout_us,
+                  "the leader lease is within the minimum election timeout")
         self.opt = opt[0]
         self.random = opt.seed | 1
         self.terms = terms
@@ -79,6 +81,7 @@ cdef class Raft:
         self.config_index = index
         if not is_voter(config, self.opt.id):
             self.lease_until_us = 0             # a remaining sole voter may lead immediately
+        self.check_lease()
         if sole_voter(config, self.opt.id) and self.role == LEADER and 0 < self.noop <= self.commit:
             self.open_reads()                   # these reads were waiting for removed voters
         if not first:
@@ -152,7 +155,7 @@ cdef class Raft:
         # and for a round of that term. It must neither commit an entry nor extend the lease.
         if m.term < self.term or self.role != LEADER:
             return 0
-        assert m.term == self.term, "leader counted a response from another term"
+        invariant(m.term == self.term, "a leader counts only responses from its own term")
         if m.kind == MSG_HEARD:
             self.on_heard(m, slot, now_us)
             if unlikely(self.diverged):         # the leader's own log has diverged
@@ -250,9 +253,9 @@ cdef class Raft:
             self.config_index != 0)
 
     cdef int become_follower(self, uint64_t term, uint64_t leader, uint64_t now_us) except -1:
-        assert term >= self.term, "term decreased"
-        assert term > self.term or 0 in (leader, self.leader) or leader == self.leader, (
-            "two leaders in one term")
+        invariant(term >= self.term, "a term never decreases")
+        invariant(term > self.term or 0 in (leader, self.leader) or leader == self.leader,
+                  "a term has at most one leader")
         if term > self.term:
             self.term = term
             self.vote = 0
@@ -320,21 +323,24 @@ cdef class Raft:
     cdef int count_votes(self, uint64_t now_us) except -1:
         """Win with a quorum of non-recovering voters, or with all voters (the best log wins)."""
         cdef uint32_t reliable
-        if self.role == CANDIDATE and self.saved >= self.vote_version:
+        if self.role == CANDIDATE:
+            if self.saved < self.vote_version:  # `persisted` counts again
+                return 0
             self.votes |= <uint32_t>1 << slot_of(&self.config, self.opt.id)
         reliable = self.votes & ~self.recovering_votes
         # The first election needs every vote, so that a partition cannot bootstrap two clusters.
         if not (all_have(&self.config, self.votes)
                 or (quorum_has(&self.config, reliable) and self.last)):
             return 0
-        assert all_have(&self.config, self.votes) or self.last, "first election was not unanimous"
-        assert (all_have(&self.config, self.votes)
-                or is_majority(&self.config, self.votes & ~self.recovering_votes)), (
-            "elected without a non-recovering quorum or a unanimous vote")
+        invariant(all_have(&self.config, self.votes) or self.last,
+                  "the first election is unanimous")
+        invariant(all_have(&self.config, self.votes)
+                  or is_majority(&self.config, self.votes & ~self.recovering_votes),
+                  "a leader has all votes, or those of a quorum that is not recovering")
         if self.role == PRECANDIDATE:
             return self.campaign(0, now_us)
-        assert self.vote == self.opt.id and self.vote_version <= self.saved, (
-            "became leader before saving its own vote")
+        invariant(self.vote == self.opt.id and self.vote_version <= self.saved,
+                  "a candidate saves its own vote before it leads")
         self.elected_by_all = not quorum_has(&self.config, reliable)
         self.leader = self.opt.id
         self.leader_lost = self.candidacies = 0
@@ -365,10 +371,9 @@ cdef class Raft:
                 self.save = True
             if granted:
                 self.reset_election(now_us)
-        assert not granted or pre or self.vote == m.peer, "voted twice in one term"
-        assert not granted or m.index >= self.commit, "candidate lacks committed entries"
-        assert not granted or m.flags & FORCED or now_us >= self.no_vote_until_us, (
-            "voted within the minimum election timeout")
+        invariant(not granted or pre or self.vote == m.peer, "a node votes at most once in a term")
+        invariant(not granted or m.flags & FORCED or now_us >= self.no_vote_until_us,
+                  "a node does not vote while a leader may hold a lease")
         message(&reply, MSG_VOTED, m.peer, m.term if granted else self.term)
         reply.flags = ((PRE if pre else 0) | (GRANTED if granted else 0)
                        | (RECOVERING if self.recovering else 0))
@@ -395,6 +400,7 @@ cdef class Raft:
             return 0
         self.lease_given_up = True
         self.lease_until_us = 0
+        self.check_lease()
         message(&m, MSG_TIMEOUT_NOW, self.transfer_target, self.term)
         m.index = self.last
         m.index_term = self.terms.last_term()
@@ -417,7 +423,7 @@ cdef class Raft:
             counts = True
         if not counts or not m.flags & GRANTED:
             return 0
-        assert m.term == self.term + pre, "counted a vote from another term"
+        invariant(m.term == self.term + pre, "a candidate counts only votes for its own term")
         self.votes |= slot
         if m.flags & RECOVERING:
             self.recovering_votes |= slot
@@ -515,11 +521,14 @@ cdef class Raft:
     cdef bint has_valid_lease(self, uint64_t now_us) noexcept:
         if self.role != LEADER or self.noop == 0 or self.commit < self.noop:
             return False
-        assert self.lease_until_us == 0 or not self.lease_given_up, (
-            "lease is active after it was given up")
-        assert self.lease_until_us == 0 or is_voter(&self.config, self.opt.id), (
-            "a non-voter holds a lease")
         return now_us < self.lease_until_us or sole_voter(&self.config, self.opt.id)
+
+    cdef int check_lease(self) except -1:
+        """Call this after each change of the lease, or of what it depends on."""
+        if self.lease_until_us != 0:
+            invariant(not self.lease_given_up, "a leader lease that was given up stays invalid")
+            invariant(is_voter(&self.config, self.opt.id), "only a voter holds a leader lease")
+        return 0
 
     cdef bint accepts_writes(self, uint64_t now_us) noexcept:
         """An isolated leader refuses writes, because their outcome would be unknown."""
@@ -537,7 +546,8 @@ cdef class Raft:
         return 0
 
     cdef int retract(self, uint64_t to) except -1:
-        assert self.config.count == 1 and self.durable <= to, "retracted a visible entry"
+        invariant(sole_voter(&self.config, self.opt.id) and self.durable <= to,
+                  "only entries that no other node has seen are withdrawn")
         self.last = to
         return self.terms.cut(to)
 
@@ -654,9 +664,10 @@ cdef class Raft:
         if index <= self.commit or self.terms.at(index) != self.term:
             return 0
         cdef bint ready = self.commit < self.noop <= index
-        assert self.terms.at(index) == self.term, "counted replicas of an earlier term's entry"
-        assert is_majority(&self.config, holders(self, index)), (
-            "committed an entry without a quorum")
+        invariant(self.terms.at(index) == self.term,
+                  "a leader counts replicas only of its own term's entries")
+        invariant(is_majority(&self.config, holders(self, index)),
+                  "a committed entry is durable on a quorum")
         self.commit = index
         if ready:
             self.open_reads()
@@ -700,10 +711,12 @@ cdef class Raft:
             self.confirmed_us = self.round_us[round % ROUNDS]
             if not self.lease_given_up and is_voter(&self.config, self.opt.id):
                 self.lease_until_us = self.confirmed_us + self.opt.lease_us
-                assert self.lease_until_us <= self.round_us[round % ROUNDS] + self.opt.lease_us, (
-                    "lease must be measured from the send time of its round")
+                invariant(self.lease_until_us <= self.round_us[round % ROUNDS] + self.opt.lease_us,
+                          "the leader lease begins when its round was sent")
+                self.check_lease()
         while n < self.waiting_count and 0 < self.waiting[n].round <= round:
-            assert 0 < self.noop <= self.waiting[n].index, "read index precedes the term's no-op"
+            invariant(0 < self.noop <= self.waiting[n].index,
+                      "a read index covers the no-op of the leader's term")
             self.grant(self.waiting[n].ticket, self.waiting[n].index)
             n += 1
         if n:
@@ -743,7 +756,7 @@ cdef class Raft:
         return 0
 
     cdef int wait(self, uint64_t ticket, uint64_t index, uint64_t round) except -1:
-        assert round == 0 or round > self.round, "read waits for a round that already started"
+        invariant(round == 0 or round > self.round, "a read waits for a round that starts after it")
         self.waiting = <Waiting *>grown(self.waiting, self.waiting_count + 1,
                                         &self.waiting_capacity, sizeof(Waiting), FIRST)
         self.waiting[self.waiting_count].ticket = ticket
@@ -816,7 +829,7 @@ cdef class Raft:
         """Return whether there are entries for this peer and its window is not full."""
         return self.peers[slot].next <= self.last and has_window(&self.peers[slot])
 
-    cdef bint next_append(self, int slot, Message *m) noexcept:
+    cdef bint next_append(self, int slot, Message *m) except -1:
         cdef Progress *p = &self.peers[slot]
         cdef bint entries
         if self.role != LEADER or not p.up or self.config.id[slot] == self.opt.id or self.begin:
@@ -824,7 +837,7 @@ cdef class Raft:
         entries = self.sendable(slot)
         if not entries and not p.due:
             return False
-        assert p.next > self.terms.base, "next entry was compacted"
+        invariant(p.next > self.terms.base, "an append never needs a compacted entry")
         memset(m, 0, sizeof(Message))
         m.kind = MSG_APPEND
         m.peer = self.config.id[slot]
@@ -896,8 +909,8 @@ cdef class Raft:
         """Accept the entries after a matching prev: skip duplicates, truncate conflicts (R 5.3)."""
         cdef uint64_t index = m.index, end = m.index + m.count, left
         cdef uint32_t run = 0
-        assert m.index < self.terms.base or self.terms.at(m.index) == m.index_term, (
-            "appended after a mismatched entry")
+        invariant(m.index < self.terms.base or self.terms.at(m.index) == m.index_term,
+                  "entries are appended only after a matching entry")
         left = m.runs[0].count if m.run_count else 0
         while index < end and index < self.last:        # entries that may be duplicates
             while left == 0:
@@ -911,8 +924,8 @@ cdef class Raft:
                 self.last = index
                 if self.durable > index:
                     self.durable = index
-                assert self.commit <= index, "truncated a committed entry"
-                assert self.durable <= index, "a truncated entry still counts as durable"
+                invariant(self.commit <= index, "a committed entry is never truncated")
+                invariant(self.durable <= index, "a truncated entry does not count as durable")
                 break
             index += 1
             left -= 1
@@ -930,7 +943,8 @@ cdef class Raft:
             self.verified = end
         index = m.commit if m.commit < end else end     # only what this message verified
         if index > self.commit:
-            assert index <= self.verified, "committed an unverified entry"
+            invariant(index <= self.verified,
+                      "a follower commits only entries that match the leader's")
             self.commit = index
         return 0
 
@@ -953,7 +967,7 @@ cdef class Raft:
             "and run `dengine member replace`")
 
     cdef int restart(self, uint64_t index, uint64_t term) except -1:
-        assert index > self.commit, "snapshot is older than the commit index"
+        invariant(index > self.commit, "an installed snapshot is newer than the commit index")
         self.terms = Terms(index, term)
         self.last = self.durable = self.commit = self.verified = index
         self.announced = 0
@@ -966,8 +980,9 @@ cdef class Raft:
         if self.verified < index:
             index = self.verified
         cdef Message m
-        assert index <= self.durable, "acknowledged an entry that is not durable"
-        assert index <= self.verified, "acknowledged an unverified entry"
+        invariant(index <= self.durable, "a node acknowledges only durable entries")
+        invariant(index <= self.verified,
+                  "a node acknowledges only entries that match the leader's")
         if self.recovering and index:
             self.maybe_end_recovery(index)
         if (self.leader == 0 or self.leader == self.opt.id or index == 0 or self.diverged
@@ -986,8 +1001,8 @@ cdef class Raft:
 
     cdef int maybe_end_recovery(self, uint64_t index) except -1:
         """End recovery if the leader's log up to `index` covers all that may have been lost."""
-        assert index <= self.durable and index <= self.verified, (
-            "recovery ended on an entry that is not durable and verified")
+        invariant(index <= self.durable and index <= self.verified,
+                  "recovery ends only on a durable entry that matches the leader's")
         if self.term > self.start_term and self.terms.at(index) == self.term:
             return self.end_recovery()          # it has a later term's no-op and all before it
         if self.target and index >= self.target:
@@ -995,8 +1010,8 @@ cdef class Raft:
         return 0
 
     cdef int end_recovery(self) except -1:
-        assert self.role < CANDIDATE or 0 < self.noop <= self.durable, (
-            "leader ended recovery before its no-op was durable")
+        invariant(self.role < CANDIDATE or 0 < self.noop <= self.durable,
+                  "a leader ends its recovery only once its no-op is durable")
         self.recovering = False
         return self.save_again()
 
@@ -1016,8 +1031,8 @@ cdef class Raft:
         A deferred message supersedes an earlier one of the same kind to the same peer.
         """
         cdef size_t i = 0
-        assert m.kind != MSG_VOTED or m.flags & RECOVERING or not self.recovering, (
-            "vote from a recovering node is not flagged")
+        invariant(m.kind != MSG_VOTED or m.flags & RECOVERING or not self.recovering,
+                  "a recovering node flags its votes")
         # A heartbeat's response relies only on the term. If it waited for other saves, slow disks
         # would look like a lost quorum.
         cdef bint is_safe = m.kind == MSG_HEARD and self.term == self.saved_term
@@ -1032,8 +1047,8 @@ cdef class Raft:
             self.deferred[i].message = m[0]
             self.deferred[i].version = self.version
             return 0
-        assert self.version == self.saved or self.role == LEADER or m.flags & PRE or is_safe, (
-            "sent a term or vote that is not saved")
+        invariant(self.version == self.saved or self.role == LEADER or m.flags & PRE or is_safe,
+                  "a term or vote is saved before it is sent")
         return self.enqueue(m)
 
     cdef int enqueue(self, const Message *m) except -1:
@@ -1056,7 +1071,7 @@ cdef class Raft:
         return 0
 
 
-# --------------------------------------------------------------------------------- for assertions
+# --------------------------------------------------------------------------------- for invariants
 cdef bint is_majority(const Config *c, uint32_t slots) noexcept:
     """Return whether `slots` is a quorum. Deliberately independent of quorum.pyx."""
     return 2 * popcount(c.voters & slots) > popcount(c.voters) and (

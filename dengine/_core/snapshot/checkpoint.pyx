@@ -4,6 +4,7 @@ from os import fsdecode
 from libc.stdint cimport int64_t, uint64_t
 from libc.string cimport strerror
 
+from dengine._core.base.invariant cimport invariant
 from dengine._core.snapshot.file cimport (SNAPSHOT_RETRY_US, SNAPSHOTS_KEPT, SnapshotReader,
                                           remove as remove_now)
 
@@ -81,8 +82,8 @@ cdef class Checkpoint:
         for name in self.damaged:
             path = self.directory + b"/" + name.encode()
             self.io.rename(self.io.ctx, path, path + b".corrupt")
-        assert self.base.index == 0 or snapshot_name(self.base.index) not in self.stale, (
-            "the loaded snapshot must not be removed")
+        invariant(self.base.index == 0 or snapshot_name(self.base.index) not in self.stale,
+                  "the loaded snapshot is not removed")
         remove_now(self.io, self.directory, self.stale + [snapshot_name(i) for i in useless])
         self.indexes = [i for i in self.indexes if i not in useless]
         self.keep = self.indexes[1] if len(self.indexes) > 1 else 0
@@ -142,7 +143,7 @@ cdef class Checkpoint:
         self.indexes = [writer.index, *self.indexes[:SNAPSHOTS_KEPT - 1]]
         self.keep = self.base.index
         self.base.index = self.base.newest = writer.index
-        assert self.keep < self.base.index, "the previous snapshot needs the log after it"
+        invariant(self.keep < self.base.index, "the log after the previous snapshot is kept")
         self.base.term = writer.term
         self.base.crc = writer.last_crc
         self.size = writer.size
@@ -161,7 +162,7 @@ cdef class Checkpoint:
         return 0
 
     cdef int replace(self, const Offer *offer, uint64_t written) except -1:
-        assert offer.index > self.base.index, "only older snapshots may be replaced"
+        invariant(offer.index > self.base.index, "only older snapshots are replaced")
         for index in self.indexes:
             self.remove(index)
         self.wait = 256 + (self.stagger or 128)     # stay out of phase with the leader

@@ -93,6 +93,7 @@ cdef class SnapshotWriter(Work):
     cdef bytes temporary                    # `path`.new, used until the file is synced and verified
     cdef int fd                             # -1: closed
     cdef int stage                          # Stage
+    cdef object violation                   # an InvariantError of `step`, which stops the node
     cdef bytes engine                       # written up to offset `engine_at`
     cdef size_t engine_at
     cdef PinnedResults cached_results       # or None

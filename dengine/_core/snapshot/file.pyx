@@ -17,6 +17,7 @@ from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fault cimport FAILPOINT, FORMAT
 from dengine._core.base.fields cimport Reader, read_from
 from dengine._core.base.interfaces cimport MAX_KEY, PAGE, iovec, unlikely
+from dengine._core.base.invariant cimport invariant
 from dengine._core.base.memory cimport grown
 from dengine._core.disk.jobs cimport write_all
 from dengine._core.snapshot.items cimport (SNAPSHOT_FRAME, SNAPSHOT_FRAME_MAX, ItemFields,
@@ -139,7 +140,9 @@ cdef class SnapshotWriter(Work):
                     self.stage = VERIFIED
             else:
                 self.publish()
-        except BaseException:
+        except BaseException as error:
+            if isinstance(error, InvariantError):
+                self.violation = error
             self.close()
             raise
         return self.stage != COMPLETE
@@ -284,8 +287,8 @@ cdef class SnapshotWriter(Work):
         cdef const char *path = self.path
         cdef const char *directory = self.directory
         cdef int error
-        assert self.synced == self.size, "a snapshot must be synced before it is renamed"
-        assert self.reader.crc == self.crc, "a snapshot must be verified before it is renamed"
+        invariant(self.synced == self.size, "a snapshot is synced before it is renamed")
+        invariant(self.reader.crc == self.crc, "a snapshot is verified before it is renamed")
         with nogil:
             error = FAILPOINT(b"snapshot.rename") or -self.io.rename(self.io.ctx, temporary, path)
             if error == 0:

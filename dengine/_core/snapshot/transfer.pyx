@@ -6,6 +6,7 @@ from libc.string cimport memcpy, memset, strerror
 
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.base.interfaces cimport JOB_READ, JOB_SYNC, JOB_WRITE, PAGE
+from dengine._core.base.invariant cimport invariant
 from dengine._core.raft.wire cimport PIECE
 from dengine._core.snapshot.file cimport SNAPSHOT_RETRY_US, SNAPSHOT_SYNC, SnapshotHeader
 from dengine._core.store.kv cimport DetachedKV, free_detached_kv
@@ -305,7 +306,8 @@ cdef class Transfer:
     cdef int begin(self, const Offer *offer) except -1:
         """Resume or create the offered file's .part and remove others. Return 0 or an errno."""
         cdef str own = snapshot_name(offer.index) + PART
-        assert self.loader is None and not self.writing, "only one transfer may run at a time"
+        invariant(self.loader is None and not self.writing,
+                  "only one snapshot is received at a time")
         for name in self.parts:
             if name != own and self.background.has_slots(1):
                 self.background.remove(self.directory + b"/" + name.encode(), -1)
@@ -375,7 +377,8 @@ cdef class Transfer:
         if self.failed(job.error, now_us):
             return False
         self.written += job.iov[0].iov_len
-        assert self.written <= self.offer.size, "received more than was offered"
+        invariant(self.written <= self.offer.size,
+                  "no more of a snapshot is written than was offered")
         self.received += job.iov[0].iov_len
         self.wait_us = min(
             max(<uint64_t>PIECE_RETRY_US, TIMEOUT_FACTOR * (now_us - self.requested_us)),

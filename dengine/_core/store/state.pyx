@@ -9,6 +9,7 @@ from dengine._core.base.fields cimport NEWER_FORMAT, Reader, padded
 from dengine._core.base.interfaces cimport (CONFLICT, KEYS_FULL, LEASE_GONE, LOCK_KEY, MAX_KEY,
                                             MISMATCH, MISSING, OK, RECORD_HEADER, Item, Waiter,
                                             unlikely)
+from dengine._core.base.invariant cimport invariant
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, ENTRY_RENEWAL,
                                         ENTRY_TICK, Record, is_switch)
 from dengine._core.store.clients cimport ClientSession
@@ -315,7 +316,7 @@ cdef class ReplicatedState:
                 out.status = MISSING
             self.end_lease(c.lease)
         else:
-            assert c.op == UPGRADE, "unhandled op"
+            invariant(c.op == UPGRADE, "every command that decodes is applied")
         out.revision = self.kv.revision
         return 0
 
