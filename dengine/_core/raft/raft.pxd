@@ -97,6 +97,9 @@ cdef class Raft:
     cdef uint64_t vote_version              # the vote counts, and the timer runs, once it is saved
     cdef uint64_t voted_us
     cdef int candidacies                    # since it last knew a leader; they back off
+    # All voters of a new cluster are connected, so its first election is retried after this time,
+    # plus as much at random. It starts at a heartbeat, and doubles up to the election timeout.
+    cdef uint64_t first_retry_us
     cdef uint32_t votes                     # slots that granted their vote
     cdef uint32_t recovering_votes          # the subset of `votes` from recovering nodes
     cdef uint64_t leader_lost               # the leader whose connection was reset, or 0
@@ -183,6 +186,8 @@ cdef class Raft:
     cdef int become_follower(self, uint64_t term, uint64_t leader, uint64_t now_us) except -1
     cdef bint is_promotable(self) noexcept
     cdef int campaign(self, uint8_t how, uint64_t now_us) except -1     # PRE, FORCED or 0
+    cdef void schedule_retry(self, bint pre, uint64_t now_us) noexcept
+    cdef uint64_t backoff_us(self) noexcept
     cdef int count_votes(self, uint64_t now_us) except -1
     cdef int on_vote(self, const Message *m, uint64_t now_us) except -1
     cdef int on_voted(self, const Message *m, uint64_t now_us) except -1

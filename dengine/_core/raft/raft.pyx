@@ -63,6 +63,7 @@ cdef class Raft:
         self.cut_to = NO_CUT
         self.recovering = opt.recovering
         self.start_term = term
+        self.first_retry_us = opt.heartbeat_us
         if term:                                # a leader's lease may predate the restart
             self.no_vote_until_us = now_us + opt.min_timeout_us
         if terms.last_term() > term:
@@ -282,6 +283,8 @@ cdef class Raft:
         cdef bint pre = how == PRE
         cdef Message m
         self.leader = 0
+        if pre and self.role != FOLLOWER and self.first_retry_us < self.opt.min_timeout_us:
+            self.first_retry_us *= 2            # the last campaign timed out
         if pre:
             self.role = PRECANDIDATE
             self.votes = <uint32_t>1 << self_slot
@@ -299,17 +302,7 @@ cdef class Raft:
             self.save = True
             self.verified = 0
             self.announced = 0
-        if pre and self.leader_lost:
-            self.election_due_us = now_us + RANK_US
-        else:
-            self.reset_election(now_us)
-            if self.config_index == 0:          # bootstrap: all nodes are connected, so retry soon
-                self.election_due_us = now_us + self.opt.heartbeat_us + self.random_below(
-                    self.opt.heartbeat_us)
-            elif not pre:                       # one split vote is no sign of slow voters
-                self.election_due_us += self.opt.timeout_us * (
-                    (1 << max(self.candidacies - 1, 0)) - 1)
-                self.candidacies = min(self.candidacies, <int>MAX_DOUBLINGS) + 1
+        self.schedule_retry(pre, now_us)
         for i in range(self.config.count):
             if i == self_slot or not (self.config.voters | self.config.outgoing) >> i & 1:
                 continue
@@ -319,6 +312,27 @@ cdef class Raft:
             m.index_term = self.terms.last_term()
             self.send(&m, not pre)
         return 0
+
+    cdef void schedule_retry(self, bint pre, uint64_t now_us) noexcept:
+        """Set the time at which the campaign that begins now is repeated, if it finds no leader."""
+        cdef bint is_first_election = self.config_index == 0
+        if pre and self.leader_lost:
+            self.election_due_us = now_us + RANK_US
+            return
+        self.reset_election(now_us)
+        if is_first_election and self.first_retry_us < self.opt.min_timeout_us:
+            self.election_due_us = (now_us + self.first_retry_us
+                                    + self.random_below(self.first_retry_us))
+        elif not pre:
+            self.election_due_us += self.backoff_us()
+            self.candidacies = min(self.candidacies + 1, <int>MAX_DOUBLINGS + 1)
+
+    cdef uint64_t backoff_us(self) noexcept:
+        """Return how much longer than an election timeout a candidate waits for slow voters."""
+        # The first failure does not count: one split vote is no sign that the voters are slow.
+        cdef int doublings = max(self.candidacies - 1, 0)
+        cdef uint64_t wait_us = self.opt.timeout_us << doublings
+        return wait_us - self.opt.timeout_us
 
     cdef int count_votes(self, uint64_t now_us) except -1:
         """Win with a quorum of non-recovering voters, or with all voters (the best log wins)."""
