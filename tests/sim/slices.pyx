@@ -6,11 +6,11 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from dengine._core.base.fields cimport padded
 from dengine._core.base.interfaces cimport RECORD_HEADER
 from dengine._core.disk.record cimport ENTRY_COMMAND, record_encode
-from dengine._core.store.command cimport (MAX_VERSION, encode_delete, encode_delete_if, encode_put,
-                                          encode_put_if)
+from dengine._core.store.command cimport encode_delete, encode_delete_if, encode_put, encode_put_if
 from dengine._core.store.kv cimport KV, Lookup
 from dengine._core.store.results cimport Results
 from dengine._core.store.state cimport ReplicatedState
+from dengine._core.store.versions cimport MAX_VERSION
 from dengine._core.store.writes cimport Writes
 
 

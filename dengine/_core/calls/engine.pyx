@@ -18,6 +18,7 @@ from dengine._core.node.queue cimport Queue, newest
 from dengine._core.store.command cimport DELETE, DELETE_IF, GET, TXN, UPGRADE, encode_upgrade, text
 from dengine._core.store.kv cimport KV, Lookup, Pin, value_of
 from dengine._core.store.txn cimport evaluate, is_read_only
+from dengine._core.store.versions cimport LARGE_COMMANDS_VERSION
 
 from dengine._core.base.interfaces import Status
 from dengine._core.calls.future import run_callbacks
@@ -382,7 +383,8 @@ cdef class EngineBase(WriteCalls):
     cdef bint allows_large_batch(self) except -1:
         self.check()
         # A cluster that is still forming will start at the highest version.
-        return self.core.state.cluster_version >= 3 or self.core.state.applied == 0
+        return (self.core.state.cluster_version >= LARGE_COMMANDS_VERSION
+                or self.core.state.applied == 0)
 
     def entry(self, key, *, consistency=None, timeout=None):
         return self.read(text(key), None, True, consistency, timeout)

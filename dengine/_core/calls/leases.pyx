@@ -19,6 +19,7 @@ from dengine._core.store.leases cimport deadline_of, id_of, keys_of, ttl_of
 from dengine._core.store.scan cimport KEYS, Scan, scan_of
 from dengine._core.store.state cimport ReplicatedState
 from dengine._core.store.tree cimport Cursor, tree_next, tree_seek
+from dengine._core.store.versions cimport PROTECTED_LOCKS_VERSION
 
 from dengine._core.store.txn_builder import with_idempotency_key
 from dengine.errors import ConflictError, RequestError
@@ -99,9 +100,10 @@ def predecessor(Driver driver not None, Pin pin not None, bytes prefix not None,
         item = scan.step()
     if not queued or found == NULL:
         return b"" if queued else None, pin.revision, False
-    # Below cluster version 3, a write can detach a live holder's key from its lease.
-    return (found.data[:found.key_size], pin.revision, driver.core.state.cluster_version >= 3
-            and found.lease == 0 and found.key_size == len(key))
+    # While locks are not protected, a write can detach a live holder's key from its lease.
+    cdef bint is_abandoned = (driver.core.state.cluster_version >= PROTECTED_LOCKS_VERSION
+                              and found.lease == 0 and found.key_size == len(key))
+    return found.data[:found.key_size], pin.revision, is_abandoned
 
 
 cdef bytes pack_ids(object ids):

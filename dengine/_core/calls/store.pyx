@@ -15,6 +15,7 @@ from dengine._core.store.command cimport (DELETE, DELETE_IF, PUT, TXN, UPGRADE, 
 from dengine._core.store.kv cimport value_of
 from dengine._core.store.tree cimport is_trim_due
 from dengine._core.store.txn cimport evaluate, is_read_only
+from dengine._core.store.versions cimport LARGE_COMMANDS_VERSION
 
 import time
 
@@ -203,7 +204,7 @@ cdef class LocalStore(WriteCalls):
 
     cdef bint allows_large_batch(self) except -1:
         check_usable(self)
-        return self.core.state.cluster_version >= 3
+        return self.core.state.cluster_version >= LARGE_COMMANDS_VERSION
 
     def _commit(self, write, timeout=None):
         """Apply a Write built by calls.writes, and return its result."""

@@ -19,8 +19,8 @@ from ipaddress import ip_address
 cimport cython
 
 from dengine._core.http.response cimport BAD_HOST, BAD_ORIGIN, NONE
-from dengine._core.store.scope cimport (SCOPE_VERSION, is_within, leases_in, with_scope,
-                                        without_unknown_leases)
+from dengine._core.store.scope cimport is_within, leases_in, with_scope, without_unknown_leases
+from dengine._core.store.versions cimport LEASE_SCOPE_VERSION
 
 from dengine._model.names import WAITERS
 from dengine._model.outcomes import OUTCOMES
@@ -76,7 +76,7 @@ cdef class Caller:
     cpdef bint must_catch_up(self, bytes command) except -1:
         if not leases_to_check(self, command):
             return False
-        return (self.driver.core.state.cluster_version < SCOPE_VERSION
+        return (self.driver.core.state.cluster_version < LEASE_SCOPE_VERSION
                 or self.denied_lease(command) != 0)
 
     cpdef uint64_t denied_lease(self, bytes command) except? 0:
@@ -88,7 +88,7 @@ cdef class Caller:
     cpdef bytes restrict(self, bytes command):
         if not leases_to_check(self, command):
             return command
-        if self.driver.core.state.cluster_version >= SCOPE_VERSION:
+        if self.driver.core.state.cluster_version >= LEASE_SCOPE_VERSION:
             return with_scope(command, self.prefixes)
         return without_unknown_leases(command, self.driver.core.state.leases)
 

@@ -13,10 +13,11 @@ from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_RENEW
 from dengine._core.disk.segments cimport UNIT, SegmentHeader, header_decode
 from dengine._core.raft.members cimport Members, members_decode
 from dengine._core.snapshot.file cimport SnapshotReader
-from dengine._core.store.command cimport (BATCH, COMPACT, GRANT, LOCK, MACHINE_COMMAND, MAX_VERSION,
-                                          PUT, PUT_IF, REGISTER, REVOKE, TOKEN, TXN, UPGRADE,
-                                          Command, command_decode, jump_decode, renewal_decode,
+from dengine._core.store.command cimport (BATCH, COMPACT, GRANT, LOCK, MACHINE_COMMAND, PUT, PUT_IF,
+                                          REGISTER, REVOKE, TOKEN, TXN, UPGRADE, Command,
+                                          command_decode, jump_decode, renewal_decode,
                                           switch_decode, take_change, tick_decode)
+from dengine._core.store.versions cimport MAX_VERSION
 
 from os import fsdecode
 

@@ -1,4 +1,4 @@
-# Raises the cluster version, which gates new features. See MAX_VERSION in store/command.pxd.
+# Raises the cluster version, which gates new features. See store/versions.pxd.
 #
 # An older release cannot read a log that contains a command of a higher cluster version. The leader
 # therefore appends an ENTRY_SWITCH before the first such command, once every member has announced
@@ -12,6 +12,7 @@ from libc.stdint cimport uint8_t, uint64_t
 
 from dengine._core.node.core cimport Core
 from dengine._core.raft.wire cimport Frame
+from dengine._core.store.versions cimport EXTENDED_OPS_VERSION
 
 cdef enum Blocker:              # why a member blocks a higher cluster version
     DISCONNECTED = 1
@@ -51,4 +52,4 @@ cdef str describe_blocker(uint8_t why)
 
 cdef inline uint8_t version_in(const Frame *f) noexcept:
     """Return the cluster version in a RISE or HELD frame. Release 0.2 sends 0 for version 2."""
-    return max(f.flags, <uint8_t>2)
+    return max(f.flags, <uint8_t>EXTENDED_OPS_VERSION)

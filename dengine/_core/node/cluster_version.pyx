@@ -9,7 +9,8 @@ from dengine._core.disk.record cimport ENTRY_SWITCH, ENTRY_SWITCH3, ENTRY_SWITCH
 from dengine._core.raft.members cimport OTHER_SELF
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.wire cimport FRAME_HELD, FRAME_RISE, Outbox
-from dengine._core.store.command cimport MAX_VERSION, encode_switch
+from dengine._core.store.command cimport encode_switch
+from dengine._core.store.versions cimport FIRST_VERSION, MAX_VERSION
 
 cdef enum:
     RETRY_US = 50000            # interval between requests to the leader
@@ -57,7 +58,7 @@ cdef class ClusterVersion:
         return WAITING
 
     cdef int form(self) except -1:
-        if self.first == 1 or self.blockers(self.first):
+        if self.first == FIRST_VERSION or self.blockers(self.first):
             return 0
         self.append_switch(self.first)
         return 1

@@ -34,9 +34,11 @@ from dengine._core.raft.wire cimport (DISK_FULL, FRAME_APPEND, FRAME_BYE, FRAME_
                                       TABLE_FULL, Outbox, PieceFields, append_decode,
                                       message_decode, piece_decode)
 from dengine._core.snapshot.transfer cimport Offer
-from dengine._core.store.command cimport (MAX_VERSION, REGISTER, Command, command_decode,
-                                          has_key, min_version, only_deletes)
+from dengine._core.store.command cimport (REGISTER, Command, command_decode, has_key, min_version,
+                                          only_deletes)
 from dengine._core.store.sessions cimport PENDING
+from dengine._core.store.versions cimport (LARGE_COMMANDS_VERSION, LEADER_ADMITS_KEYS_VERSION,
+                                           MAX_VERSION)
 
 from dengine.errors import CorruptionError, InvariantError, RemovedError
 
@@ -297,7 +299,7 @@ cdef object on_append(Driver driver, int slot, const Frame *f, uint64_t now):
             return f"record {m.index + 1 + i} does not continue the chain at {m.index + i}"
         r = <const Record *>at
         if (unlikely(r.length > RECORD_HEADER + V2_MAX_COMMAND)
-                and core.contacts[slot].max_version < 3):
+                and core.contacts[slot].max_version < LARGE_COMMANDS_VERSION):
             return f"record {r.index} is larger than the sender's version supports"
         if r.term != term or m.run_count == 0:
             if r.term > m.term or m.run_count == RUNS:
@@ -488,7 +490,7 @@ cdef int append_forwarded(Driver driver, int slot, const Frame *f, int status, b
         if status != OK or not (registers or driver.requests.has_space_for(command, size)):
             flags = DISK_FULL if status != WAITING and is_lasting(driver) else 0
         # An older follower does not know TABLE_FULL, and learns of it by applying the entry.
-        elif (core.contacts[slot].max_version < 5
+        elif (core.contacts[slot].max_version < LEADER_ADMITS_KEYS_VERSION
               or (admitted := driver.requests.admit_key(command, size)) == OK):
             driver.requests.append(command, size)
             taken += 1

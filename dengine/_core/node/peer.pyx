@@ -13,7 +13,7 @@ from dengine._core.raft.wire cimport (FRAME_BYE, FRAME_CRC, FRAME_FETCH, FRAME_H
                                       FRAME_MAX, FRAME_OK, FRAME_PART, FRAME_PIECE, FRAME_PING,
                                       FRAME_UNKNOWN, OUTDATED, PROTOCOL, REMOVED, FrameHeader,
                                       Hello, Outbox, frame_check, hello_decode)
-from dengine._core.store.command cimport MAX_VERSION
+from dengine._core.store.versions cimport MAX_VERSION
 
 import socket
 

@@ -22,12 +22,13 @@ from dengine._core.raft.quorum cimport slot_of
 from dengine._core.raft.wire cimport (FRAME_ENTRIES, FRAME_FORWARD, FRAME_GRANTED, FRAME_READ,
                                       FRAME_RENEW, LEASE_READ, Outbox)
 from dengine._core.store.clock cimport MAX_TICK_US, Clock
-from dengine._core.store.command cimport (GET, LOCK, MACHINE_COMMAND, MAX_VERSION, TOKEN, UPGRADE,
-                                          Command, carries_time, command_decode, encode_register,
+from dengine._core.store.command cimport (GET, LOCK, MACHINE_COMMAND, TOKEN, UPGRADE, Command,
+                                          carries_time, command_decode, encode_register,
                                           encode_tick, has_key, min_version, only_deletes,
                                           stamp_time)
 from dengine._core.store.idempotency cimport V4_MAX_RESULTS, Idempotency
 from dengine._core.store.leases cimport next_deadline_ms
+from dengine._core.store.versions cimport LEADER_ADMITS_KEYS_VERSION, MAX_VERSION
 
 cdef enum:
     UNCOMMITTED_BYTES = 64 << 20    # twice what the writes in flight can take
@@ -196,18 +197,20 @@ cdef class Requests:
         return KEYS_FULL
 
     cdef uint64_t results_limit(self) noexcept:
-        if self.core.state.cluster_version < 5:
+        if self.core.state.cluster_version < LEADER_ADMITS_KEYS_VERSION:
             return min(self.max_results, <uint64_t>V4_MAX_RESULTS)
         return self.max_results
 
     cdef int report_refused_key(self, uint64_t now_us) except -1:
         if now_us >= self.warn_due_us:
             self.warn_due_us = now_us + WARN_US
+            if self.core.state.cluster_version < LEADER_ADMITS_KEYS_VERSION:
+                remedy = "run `dengine upgrade`"
+            else:
+                remedy = "raise limits.idempotency_bytes"
             self.core.warnings.append(
                 "the table of idempotency results is full, so writes with a new Idempotency-Key "
-                "are refused until older results expire; " + (
-                    "run `dengine upgrade`" if self.core.state.cluster_version < 5 else
-                    "raise limits.idempotency_bytes") + ", or write in batches")
+                f"are refused until older results expire; {remedy}, or write in batches")
         return 0
 
     cdef int request_version(self, uint64_t now_us) except -1:

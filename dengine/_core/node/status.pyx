@@ -15,8 +15,8 @@ from dengine._core.raft.wire cimport PIECE
 from dengine._core.snapshot.file cimport SNAPSHOTS_KEPT
 from dengine._core.snapshot.transfer cimport Offer, Source
 from dengine._core.store.clock cimport Clock
-from dengine._core.store.command cimport MAX_VERSION
 from dengine._core.store.idempotency cimport BYTES_PER_RESULT
+from dengine._core.store.versions cimport MAX_VERSION
 
 ROLES = ("follower", "precandidate", "candidate", "leader")
 HIGHEST_VERSION = MAX_VERSION

@@ -9,10 +9,10 @@ from dengine._core.base.fields cimport (Reader, Writer, put_bytes, put_u8, put_u
 from dengine._core.base.interfaces cimport MAX_MEMBERS
 from dengine._core.snapshot.file cimport SNAPSHOT_FORMAT
 from dengine._core.store.clients cimport clients_from
-from dengine._core.store.command cimport MAX_VERSION
 from dengine._core.store.machine_log cimport decode_machine_log
 from dengine._core.store.sessions cimport PENDING, Session, Sessions, WriteResult
 from dengine._core.store.tokens cimport tokens_from
+from dengine._core.store.versions cimport FIRST_VERSION, MAX_VERSION, WALL_OFFSET_VERSION
 
 from dengine.errors import FormatError, InvariantError
 
@@ -56,7 +56,8 @@ cdef bytes engine_encode(tuple config, ReplicatedState state):
         put_u64(&w, state.leases.next_id)
         put_u64(&w, state.compacted)
         put_u64(&w, state.machine_log.state_number)
-        put_u64(&w, <uint64_t>state.clock.wall_offset_ms if state.cluster_version >= 4 else 0)
+        put_u64(&w, <uint64_t>state.clock.wall_offset_ms
+                if state.cluster_version >= WALL_OFFSET_VERSION else 0)
     put_u64(&w, state.clock.now_ms)
     put_u64(&w, state.idempotency.horizon_ms)
     if w.bad or w.at != w.end:
@@ -118,7 +119,7 @@ cdef tuple engine_decode(SnapshotReader loaded, ReplicatedState state):
             a.status = take_u8(&r)
             a.number = take_u64(&r) if numbered else 0
             s.results[a.sequence % PENDING] = a
-    state.cluster_version = take_u32(&r) if numbered else 1
+    state.cluster_version = take_u32(&r) if numbered else FIRST_VERSION
     state.leases = loaded.leases
     state.leases.next_id = take_u64(&r) if numbered else 0
     state.compacted = take_u64(&r) if numbered else 0
@@ -127,7 +128,7 @@ cdef tuple engine_decode(SnapshotReader loaded, ReplicatedState state):
     state.machine_log = decode_machine_log(take_u64(&r) if numbered else 0, loaded.states,
                                            loaded.commands)
     state.clock.wall_offset_ms = <int64_t>take_u64(&r) if numbered else 0
-    r.bad |= state.clock.wall_offset_ms != 0 and state.cluster_version < 4
+    r.bad |= state.clock.wall_offset_ms != 0 and state.cluster_version < WALL_OFFSET_VERSION
     state.clock.now_ms = take_u64(&r)
     state.idempotency = loaded.idempotency
     state.idempotency.horizon_ms = take_u64(&r)

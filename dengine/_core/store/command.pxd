@@ -35,6 +35,10 @@ from dengine._core.base.interfaces cimport (MAX_KEY, MAX_VALUE, V2_MAX_COMMAND, 
                                             likely, unlikely)
 from dengine._core.store.tokens cimport SWAP
 from dengine._core.store.txn_codec cimport TIMED, TOUCHES
+from dengine._core.store.versions cimport (CLIENT_SESSIONS_VERSION, EXTENDED_OPS_VERSION,
+                                           FIRST_VERSION, LARGE_COMMANDS_VERSION,
+                                           LEASE_SCOPE_VERSION, LOCK_OP_VERSION, TOKEN_SWAP_VERSION,
+                                           TOUCH_VERSION)
 
 cdef enum:
     MAX_CHANGES = 10000         # per batch, which is applied within one step (up to 20 ms)
@@ -61,12 +65,6 @@ cdef enum Op:
 cdef enum:
     KEYED = 64                  # flag bits in op
     IN_SESSION = 128
-
-cdef enum:
-    # The highest cluster version that this release supports; ReplicatedState has the current one.
-    # 1 is release 0.1. 2 (release 0.2) adds ops 6 to 15, and 3 adds commands above 1 MiB and
-    # client sessions. 4 (release 0.4) and 5 (release 0.6) are described in docs/upgrading.md.
-    MAX_VERSION = 5
 
 cdef enum Compare:
     IS_REVISION = 0             # the key's mod_revision equals `revision`; 0: it does not exist
@@ -118,18 +116,18 @@ cdef int command_decode(const char *p, size_t n, Command *out) noexcept nogil
 cdef inline uint8_t min_version(const Command *c, size_t n) noexcept nogil:
     """Return the lowest cluster version at which all nodes can apply this command of `n` bytes."""
     if unlikely(c.op == LOCK):
-        return 5
+        return LOCK_OP_VERSION
     if unlikely(c.op == TXN or c.op == REVOKE) and c.key_size:
-        return 4
+        return LEASE_SCOPE_VERSION
     if unlikely(n > V2_MAX_COMMAND or c.value_size > V2_MAX_VALUE):
-        return 3
+        return LARGE_COMMANDS_VERSION
     if unlikely(c.keyed) and c.in_session:
-        return 3
+        return CLIENT_SESSIONS_VERSION
     if unlikely(c.op == TOKEN) and c.compare == SWAP:
-        return 3
+        return TOKEN_SWAP_VERSION
     if unlikely(c.op == TXN) and c.changes.at[0] & TOUCHES:
-        return 3
-    return 2 if BATCH < c.op <= UPGRADE else 1
+        return TOUCH_VERSION
+    return EXTENDED_OPS_VERSION if BATCH < c.op <= UPGRADE else FIRST_VERSION
 
 # Return whether the command can only shrink the store. With `reads`, a transaction may also read.
 cdef bint only_deletes(const char *p, size_t n, bint reads) noexcept nogil

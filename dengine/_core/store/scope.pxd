@@ -9,9 +9,6 @@ from libc.stdint cimport uint64_t
 from dengine._core.store.command cimport Command
 from dengine._core.store.leases cimport Leases
 
-cdef enum:
-    SCOPE_VERSION = 4           # cluster version
-
 # Return whether all keys of the lease have one of the prefixes. The cost does not depend on the
 # number of keys.
 cdef bint is_within(Leases leases, uint64_t id, object prefixes) except -1

@@ -45,7 +45,7 @@ cdef class ReplicatedState:
     cdef Leases leases
     cdef MachineLog machine_log
     cdef Tokens tokens
-    cdef uint32_t cluster_version           # see MAX_VERSION in command.pxd
+    cdef uint32_t cluster_version           # see versions.pxd
     # The oldest readable revision + 1, or 0 if nothing has been compacted.
     cdef uint64_t compacted
     cdef uint64_t applied                   # index

@@ -14,10 +14,9 @@ from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP,
                                         ENTRY_TICK, Record, is_switch)
 from dengine._core.store.clients cimport ClientSession
 from dengine._core.store.command cimport (BATCH, COMPACT, DELETE, DELETE_IF, EXISTS, GRANT, LOCK,
-                                          MACHINE_COMMAND, MAX_CHANGES, MAX_VERSION, PUT, PUT_IF,
-                                          REGISTER, REVOKE, TOKEN, TXN, UPGRADE, command_decode,
-                                          jump_decode, renewal_decode, switch_decode, take_change,
-                                          tick_decode)
+                                          MACHINE_COMMAND, MAX_CHANGES, PUT, PUT_IF, REGISTER,
+                                          REVOKE, TOKEN, TXN, UPGRADE, command_decode, jump_decode,
+                                          renewal_decode, switch_decode, take_change, tick_decode)
 from dengine._core.store.history cimport NONE, Edit, History
 from dengine._core.store.idempotency cimport V4_MAX_RESULTS, CachedResult
 from dengine._core.store.leases cimport (LOCK_ID_DIGITS, has_lock_suffix, id_of, is_lock_key,
@@ -26,6 +25,10 @@ from dengine._core.store.scope cimport is_in_scope
 from dengine._core.store.sessions cimport Session, WriteResult
 from dengine._core.store.tree cimport Cursor, tree_seek
 from dengine._core.store.txn cimport V2_RESULT_BYTES, V3_RESULT_BYTES
+from dengine._core.store.versions cimport (EXTENDED_OPS_VERSION, FIRST_VERSION,
+                                           LARGE_RESULTS_VERSION, LEADER_ADMITS_KEYS_VERSION,
+                                           MAX_VERSION, PROTECTED_LOCKS_VERSION,
+                                           SETTLED_COMMANDS_VERSION)
 
 from dengine.errors import FormatError, InvariantError
 
@@ -38,7 +41,7 @@ cdef enum:
     # Expired idempotency results to evict. A retry still finds the others, so all nodes must agree.
     DROPS_PER_ADD = 2                       # more than 1, so that the cache shrinks
     DROPS_PER_TICK = 10000
-    V4_DROPS_PER_TICK = 1000                # below cluster version 5
+    V4_DROPS_PER_TICK = 1000                # below LEADER_ADMITS_KEYS_VERSION
 
 
 @cython.final
@@ -54,7 +57,7 @@ cdef class ReplicatedState:
         self.machine_log = MachineLog()
         self.tokens = Tokens()
         self.history = History()
-        self.cluster_version = 1
+        self.cluster_version = FIRST_VERSION
         self.writes = writes
 
     cdef int apply(self, const char *record, Results to) except -1:
@@ -196,7 +199,10 @@ cdef class ReplicatedState:
         cdef uint64_t ended = 0
         self.clock.advance(clock_ms)
         self.idempotency.horizon_ms = max(self.idempotency.horizon_ms, horizon_ms)
-        self.idempotency.drop(DROPS_PER_TICK if self.cluster_version >= 5 else V4_DROPS_PER_TICK)
+        if self.cluster_version >= LEADER_ADMITS_KEYS_VERSION:
+            self.idempotency.drop(DROPS_PER_TICK)
+        else:
+            self.idempotency.drop(V4_DROPS_PER_TICK)
         lease = self.leases.due(self.clock.now_ms)
         while lease != NULL and ended + max(<uint64_t>1, keys_of(lease)) <= MAX_CHANGES:
             ended += max(<uint64_t>1, keys_of(lease))
@@ -215,14 +221,14 @@ cdef class ReplicatedState:
                               "does not support; the node is stopping with its data intact; "
                               "upgrade and restart it")
         # An earlier switch may have been lost.
-        if self.cluster_version == 1 and self.kv.revision >= JUMP:
+        if self.cluster_version == FIRST_VERSION and self.kv.revision >= JUMP:
             self.leases.next_id = self.kv.revision
         self.cluster_version = max(self.cluster_version, version)
         return 0
 
     cdef void skip_revisions(self, uint64_t count) noexcept:
         self.kv.revision += count
-        if self.cluster_version > 1:            # version 1 snapshots omit it: see `apply_switch`
+        if self.cluster_version > FIRST_VERSION:    # its snapshots omit this: see `apply_switch`
             self.leases.next_id += count
 
     cdef int execute_once(self, const Command *c, const Lookup *at, Outcome *out) except -1:
@@ -235,7 +241,8 @@ cdef class ReplicatedState:
         if self.cached_result(c, out):
             return 0
         self.idempotency.drop(DROPS_PER_ADD)
-        if self.cluster_version < 5 and self.idempotency.count() >= V4_MAX_RESULTS:
+        if (self.cluster_version < LEADER_ADMITS_KEYS_VERSION
+                and self.idempotency.count() >= V4_MAX_RESULTS):
             out.status = KEYS_FULL
             return 0
         self.execute(c, at, out)
@@ -272,7 +279,7 @@ cdef class ReplicatedState:
 
     cdef int execute(self, const Command *c, const Lookup *at, Outcome *out) except -1:
         if unlikely(c.op >= BATCH):
-            assert self.cluster_version > 1 or c.op == BATCH, (
+            assert self.cluster_version >= EXTENDED_OPS_VERSION or c.op == BATCH, (
                 "newer ops must follow the version switch")
             return self.execute_extended(c, out)
         if (c.op == PUT_IF or c.op == DELETE_IF) and not self.holds(c, out):
@@ -293,9 +300,11 @@ cdef class ReplicatedState:
             return self.txn.reset()
         if c.op == TXN:
             self.clock.advance(c.time_ms)
-            self.txn.has_locks = self.cluster_version >= 3 and self.leases.locks != 0
-            self.txn.max_result_bytes = (V3_RESULT_BYTES if self.cluster_version >= 3
-                                         else V2_RESULT_BYTES)
+            self.txn.has_locks = (self.cluster_version >= PROTECTED_LOCKS_VERSION
+                                  and self.leases.locks != 0)
+            self.txn.max_result_bytes = (
+                V3_RESULT_BYTES if self.cluster_version >= LARGE_RESULTS_VERSION
+                else V2_RESULT_BYTES)
             return self.txn.run(self, change_one, has_lease, self.kv, c,
                                 self.writes.is_awaited(c.session, c.sequence)
                                 or (c.keyed and c.in_session), out)
@@ -328,7 +337,7 @@ cdef class ReplicatedState:
 
     cdef bint is_protected(self, const char *key, uint32_t key_size) noexcept:
         cdef const Item *item
-        if self.cluster_version < 3 or not has_lock_suffix(key, key_size):
+        if self.cluster_version < PROTECTED_LOCKS_VERSION or not has_lock_suffix(key, key_size):
             return False
         item = self.kv.get(key, key_size)
         return item != NULL and is_lock_key(key, key_size, item.lease)
@@ -390,7 +399,7 @@ cdef class ReplicatedState:
             raise FormatError(f"entry {self.applied + 1} is for a state machine, but this program "
                               "defines none; the node is stopping with its data intact; start it "
                               "from the program that defines the cluster's state machines")
-        if self.cluster_version >= 3:
+        if self.cluster_version >= SETTLED_COMMANDS_VERSION:
             out.number = self.machine_log.add_settled(c.value, c.value_size)
         else:
             out.number = self.machine_log.add(c.value, c.value_size)
