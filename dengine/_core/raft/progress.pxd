@@ -2,10 +2,10 @@
 #
 # raft.pyx decides when to send, and makes these transitions:
 #
-#   PROBE, SNAPSHOT -> REPLICATE  the follower accepts an append (Raft.on_heard)
+#   PROBE, SNAPSHOT -> REPLICATE  the follower accepts an append (become_replicate)
 #   REPLICATE -> PROBE            a new term, or appends may have been lost (reset_inflight)
-#   any -> SNAPSHOT or PROBE      `next` is reset after a rejection (Raft.on_heard) or a compaction
-#                                 (Raft.compact): SNAPSHOT if it may need a compacted entry
+#   any -> SNAPSHOT or PROBE      `next` is reset after a rejection or a compaction (restart_at):
+#                                 SNAPSHOT if the follower may need a compacted entry
 #   SNAPSHOT -> PROBE             it reports that it has stored entry `next` (acknowledged)
 #
 # A connected follower gets heartbeats in every state.
@@ -26,7 +26,7 @@ ctypedef struct Progress:       # one per slot
     uint64_t contact_us         # when a large frame to or from it last made progress; 0: never
     uint64_t sent_commit        # commit index in the last append sent
     uint64_t want               # notify the peer as soon as this index commits; 0: no hurry
-    uint64_t backoff            # rejections from earlier rounds than this are stale
+    uint64_t fresh_round        # the first round after `next` was last moved back; see is_stale
     uint64_t bytes              # in flight
     uint64_t frame_last[WINDOW_FRAMES]
     uint32_t frame_bytes[WINDOW_FRAMES]
@@ -47,3 +47,11 @@ cdef bint has_window(const Progress *p) noexcept                    # entries ma
 cdef void in_flight(Progress *p, uint64_t count, uint64_t size) noexcept        # record an append
 cdef void acknowledged(Progress *p, uint64_t index) noexcept       # durable on the peer up to index
 cdef void reset_inflight(Progress *p) noexcept                      # assume in-flight appends lost
+# Continue from entry `next`, and ignore the responses to `round` and earlier ones.
+cdef void restart_at(Progress *p, uint64_t next, bint needs_snapshot, uint64_t round) noexcept
+cdef void become_replicate(Progress *p, uint64_t accepted) noexcept  # the logs agree up to there
+
+
+cdef inline bint is_stale(const Progress *p, uint64_t round) noexcept:
+    """Return whether a response is for an append that was sent before `next` was moved back."""
+    return round < p.fresh_round

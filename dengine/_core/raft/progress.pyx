@@ -11,7 +11,7 @@ cdef void begin_term(Progress *p, uint64_t next) noexcept:
     p.contact_us = 0
     p.sent_commit = 0
     p.want = 0
-    p.backoff = 0
+    p.fresh_round = 0
     p.diverged = False
     p.dropping = False
     reset_inflight(p)
@@ -27,12 +27,14 @@ cdef bint has_window(const Progress *p) noexcept:
 
 
 cdef void in_flight(Progress *p, uint64_t count, uint64_t size) noexcept:
-    cdef bint joins_last = p.frames == WINDOW_FRAMES
-    cdef uint32_t at = (p.frame_first + p.frames - joins_last) % WINDOW_FRAMES
+    cdef uint32_t newest
+    if p.frames < WINDOW_FRAMES:                # otherwise it counts as part of the newest frame
+        p.frame_bytes[(p.frame_first + p.frames) % WINDOW_FRAMES] = 0
+        p.frames += 1
+    newest = (p.frame_first + p.frames - 1) % WINDOW_FRAMES
     p.next += count
-    p.frame_last[at] = p.next - 1
-    p.frame_bytes[at] = <uint32_t>size + (p.frame_bytes[at] if joins_last else 0)
-    p.frames += not joins_last
+    p.frame_last[newest] = p.next - 1
+    p.frame_bytes[newest] += <uint32_t>size
     p.bytes += size
 
 
@@ -46,6 +48,18 @@ cdef void acknowledged(Progress *p, uint64_t index) noexcept:
         p.bytes -= p.frame_bytes[p.frame_first]
         p.frame_first = (p.frame_first + 1) % WINDOW_FRAMES
         p.frames -= 1
+
+
+cdef void restart_at(Progress *p, uint64_t next, bint needs_snapshot, uint64_t round) noexcept:
+    reset_inflight(p)
+    p.state = SNAPSHOT if needs_snapshot else PROBE
+    p.next = next
+    p.fresh_round = round + 1
+
+
+cdef void become_replicate(Progress *p, uint64_t accepted) noexcept:
+    p.state = REPLICATE
+    p.next = accepted + 1
 
 
 cdef void reset_inflight(Progress *p) noexcept:

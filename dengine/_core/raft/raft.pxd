@@ -210,6 +210,7 @@ cdef class Raft:
     cdef int confirm(self, uint64_t now_us) except -1
     cdef bint has_active_quorum(self, uint64_t now_us) noexcept
     cdef bint is_better_target(self, int a, int b) noexcept
+    cdef void on_rejected(self, const Message *m, Progress *p) noexcept
     cdef void on_diverged(self, Progress *p) noexcept
     cdef void update_disk_state(self, const Message *m, int slot) noexcept
     cdef bint has_successor_with_space(self) noexcept

@@ -14,8 +14,9 @@ from dengine._core.raft.messages cimport (CANDIDATE, DIVERGED, DROPPED, FOLLOWER
                                           GRANTED, LEADER, MSG_APPEND, MSG_DURABLE, MSG_HEARD,
                                           MSG_TIMEOUT_NOW, MSG_VOTE, MSG_VOTED, PRE, PRECANDIDATE,
                                           RECOVERING, REJECTED, RUNS, WATCHED, message)
-from dengine._core.raft.progress cimport (PROBE, REPLICATE, SNAPSHOT, acknowledged, begin_term,
-                                          has_window, in_flight, reset_inflight)
+from dengine._core.raft.progress cimport (PROBE, REPLICATE, SNAPSHOT, acknowledged,
+                                          become_replicate, begin_term, has_window, in_flight,
+                                          is_stale, reset_inflight, restart_at)
 from dengine._core.raft.quorum cimport (Config, all_have, is_voter, quorum_has, quorum_value,
                                         slot_of, sole_voter, stays_voter, voters_below)
 from dengine._core.raft.terms cimport Terms
@@ -575,34 +576,33 @@ cdef class Raft:
     # ------------------------------------------------------------------------- follower responses
     cdef int on_heard(self, const Message *m, int slot, uint64_t now_us) except -1:
         cdef Progress *p = &self.peers[slot]
-        cdef uint64_t next
-        cdef bint offered, compacted
-        if m.round > p.acked_round and m.round <= self.round:
+        if p.acked_round < m.round <= self.round:
             p.acked_round = m.round
             self.confirm(now_us)
         if unlikely(self.full_slots or m.flags & FULL or p.dropping):
             self.update_disk_state(m, slot)
         if m.flags & DIVERGED:
             self.on_diverged(p)
-            return 0
-        if m.flags & REJECTED:
-            next = self.terms.agree(m.index, m.index_term) + 1
-            if m.round >= p.backoff and p.match < next <= p.next:
-                offered = p.state == SNAPSHOT and next == p.next
-                compacted = next == self.terms.base + 1 and (
-                    m.index < self.terms.base or m.index_term < self.terms.base_term)
-                self.rewind(p)
-                p.state = SNAPSHOT if compacted else PROBE
-                p.next = next
-                p.backoff = self.round + 1
-                if not offered:                 # otherwise wait for the next heartbeat
-                    p.due = True
-                    self.round_due = True
-            return 0
-        if p.state != REPLICATE and m.index + 1 >= p.next and m.round >= p.backoff:
-            p.state = REPLICATE
-            p.next = m.index + 1
+        elif is_stale(p, m.round):
+            pass
+        elif m.flags & REJECTED:
+            self.on_rejected(m, p)
+        elif p.state != REPLICATE and m.index + 1 >= p.next:
+            become_replicate(p, m.index)
         return 0
+
+    cdef void on_rejected(self, const Message *m, Progress *p) noexcept:
+        """Move `next` back to where the logs may agree, by the follower's hint (R 5.3)."""
+        cdef uint64_t next = self.terms.agree(m.index, m.index_term) + 1
+        cdef bint is_at_start = next == self.terms.base + 1
+        cdef bint lacks_start = m.index < self.terms.base or m.index_term < self.terms.base_term
+        cdef bint is_offered = p.state == SNAPSHOT and next == p.next
+        if not p.match < next <= p.next:        # the hint contradicts what is known of its log
+            return
+        restart_at(p, next, is_at_start and lacks_start, self.round)
+        if not is_offered:                      # an offer is repeated with the next heartbeat
+            p.due = True
+            self.round_due = True
 
     cdef void on_diverged(self, Progress *p) noexcept:
         cdef uint32_t slots = 0
@@ -624,8 +624,8 @@ cdef class Raft:
         if m.flags & DROPPED and not p.dropping:
             self.rewind(p)
             p.dropping = True
-            p.backoff = self.round + 1
-        elif not m.flags & DROPPED and p.dropping and m.round >= p.backoff:
+            p.fresh_round = self.round + 1
+        elif not m.flags & DROPPED and p.dropping and not is_stale(p, m.round):
             p.dropping = False
 
     cdef int set_disk_space(self, DiskSpace disk_space) except -1:
@@ -900,10 +900,7 @@ cdef class Raft:
         for i in range(self.config.count):
             p = &self.peers[i]
             if self.role == LEADER and p.next <= to and self.config.id[i] != self.opt.id:
-                self.rewind(p)
-                p.next = to + 1
-                p.backoff = self.round + 1
-                p.state = SNAPSHOT if p.match < to else PROBE
+                restart_at(p, to + 1, p.match < to, self.round)
         return 0
 
     # ==================================================================================== follower
