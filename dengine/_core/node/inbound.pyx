@@ -23,7 +23,7 @@ from dengine._core.node.requests cimport RETRY_DELAY_US, has_piled_up, is_delete
 from dengine._core.raft.members cimport VOTER
 from dengine._core.raft.messages cimport DIVERGED, LEADER, REJECTED, RUNS, TERM_MAX, Message, Run
 from dengine._core.raft.progress cimport SNAPSHOT
-from dengine._core.raft.quorum cimport Config, config_from, quorum_has
+from dengine._core.raft.quorum cimport Config, config_from, quorum_has, slot_bit
 from dengine._core.raft.raft cimport NO_CUT
 from dengine._core.raft.wire cimport (DISK_FULL, FRAME_APPEND, FRAME_BYE, FRAME_DURABLE,
                                       FRAME_FETCH, FRAME_FORWARD, FRAME_GRANTED, FRAME_HEARD,
@@ -469,7 +469,7 @@ cdef bint hears_quorum(Driver driver, int slot, const Frame *f, uint64_t now) no
     for i in range(core.raft.config.count):
         if (core.raft.config.id[i] == core.raft.opt.id
                 or now < core.raft.peers[i].contact_us + core.raft.opt.lease_us):
-            slots |= <uint32_t>1 << i
+            slots |= slot_bit(i)
     return quorum_has(&core.raft.config, slots)
 
 

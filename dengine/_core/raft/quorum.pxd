@@ -21,3 +21,12 @@ cdef bint sole_voter(const Config *c, uint64_t node) noexcept nogil
 cdef uint64_t quorum_value(const Config *c, const uint64_t *value) noexcept nogil
 cdef bint quorum_has(const Config *c, uint32_t slots) noexcept nogil
 cdef bint all_have(const Config *c, uint32_t slots) noexcept nogil
+
+
+# A set of members is a mask with a bit per slot.
+cdef inline uint32_t slot_bit(int slot) noexcept nogil:
+    return <uint32_t>1 << slot
+
+
+cdef inline bint has_slot(uint32_t slots, int slot) noexcept nogil:
+    return (slots & slot_bit(slot)) != 0

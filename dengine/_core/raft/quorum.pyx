@@ -14,9 +14,9 @@ cdef void config_from(Config *to, const Members *m) noexcept nogil:
     for i in range(m.count):
         to.id[i] = m.id[i]
         if m.flags[i] & VOTER:
-            to.voters |= <uint32_t>1 << i
+            to.voters |= slot_bit(i)
         if m.flags[i] & VOTER_OLD:
-            to.outgoing |= <uint32_t>1 << i
+            to.outgoing |= slot_bit(i)
 
 
 cdef int slot_of(const Config *c, uint64_t node) noexcept nogil:
@@ -25,25 +25,25 @@ cdef int slot_of(const Config *c, uint64_t node) noexcept nogil:
 
 cdef bint is_voter(const Config *c, uint64_t node) noexcept nogil:
     cdef int slot = slot_of(c, node)
-    return slot >= 0 and ((c.voters | c.outgoing) >> slot & 1) != 0
+    return slot >= 0 and has_slot(c.voters | c.outgoing, slot)
 
 
 cdef bint stays_voter(const Config *c, uint64_t node) noexcept nogil:
     cdef int slot = slot_of(c, node)
-    return slot >= 0 and (c.voters >> slot & 1) != 0
+    return slot >= 0 and has_slot(c.voters, slot)
 
 
 cdef int voters_below(const Config *c, uint64_t node) noexcept nogil:
     cdef int i, n = 0
     for i in range(c.count):
-        if c.id[i] < node and (c.voters | c.outgoing) >> i & 1:
+        if c.id[i] < node and has_slot(c.voters | c.outgoing, i):
             n += 1
     return n
 
 
 cdef bint sole_voter(const Config *c, uint64_t node) noexcept nogil:
     cdef int slot = slot_of(c, node)
-    return slot >= 0 and c.outgoing == 0 and c.voters == <uint32_t>1 << slot
+    return slot >= 0 and c.outgoing == 0 and c.voters == slot_bit(slot)
 
 
 cdef uint64_t half_value(uint32_t half, int count, const uint64_t *value) noexcept nogil:
@@ -53,7 +53,7 @@ cdef uint64_t half_value(uint32_t half, int count, const uint64_t *value) noexce
     if half == 1:                               # fast path for a single-node cluster
         return value[0]
     for i in range(count):
-        if half >> i & 1:
+        if has_slot(half, i):
             j = n
             while j > 0 and sorted[j - 1] < value[i]:
                 sorted[j] = sorted[j - 1]

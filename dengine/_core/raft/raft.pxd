@@ -184,8 +184,10 @@ cdef class Raft:
     cdef uint64_t random_below(self, uint64_t below) noexcept
     cdef void reset_election(self, uint64_t now_us) noexcept
     cdef int become_follower(self, uint64_t term, uint64_t leader, uint64_t now_us) except -1
+    cdef bint is_fit_to_lead(self) noexcept
     cdef bint is_promotable(self) noexcept
     cdef int campaign(self, uint8_t how, uint64_t now_us) except -1     # PRE, FORCED or 0
+    cdef void cast_vote(self, uint64_t candidate, uint64_t now_us) noexcept
     cdef void schedule_retry(self, bint pre, uint64_t now_us) noexcept
     cdef uint64_t backoff_us(self) noexcept
     cdef int count_votes(self, uint64_t now_us) except -1
@@ -213,6 +215,7 @@ cdef class Raft:
     cdef void on_rejected(self, const Message *m, Progress *p) noexcept
     cdef void on_diverged(self, Progress *p) noexcept
     cdef void update_disk_state(self, const Message *m, int slot) noexcept
+    cdef void set_full(self, int slot, bint full) noexcept
     cdef bint has_successor_with_space(self) noexcept
     cdef bint sendable(self, int slot) noexcept
     cdef int open_reads(self) except -1

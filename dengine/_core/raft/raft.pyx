@@ -17,8 +17,9 @@ from dengine._core.raft.messages cimport (CANDIDATE, DIVERGED, DROPPED, FOLLOWER
 from dengine._core.raft.progress cimport (PROBE, REPLICATE, SNAPSHOT, acknowledged,
                                           become_replicate, begin_term, has_window, in_flight,
                                           is_stale, reset_inflight, restart_at)
-from dengine._core.raft.quorum cimport (Config, all_have, is_voter, quorum_has, quorum_value,
-                                        slot_of, sole_voter, stays_voter, voters_below)
+from dengine._core.raft.quorum cimport (Config, all_have, has_slot, is_voter, quorum_has,
+                                        quorum_value, slot_bit, slot_of, sole_voter, stays_voter,
+                                        voters_below)
 from dengine._core.raft.terms cimport Terms
 
 from dengine.errors import CorruptionError, InvariantError
@@ -29,6 +30,7 @@ cdef extern from * nogil:
 cdef enum:
     FIRST = 16                  # initial capacity of the growable arrays
     MAX_DOUBLINGS = 3           # of the time that a candidate waits for votes
+    VOTER_SYNCS = 2             # that a candidate waits for: a voter's may queue behind another
 
 
 @cython.final
@@ -117,8 +119,7 @@ cdef class Raft:
                 self.mark_due()
             return 0
         if (now_us >= self.election_due_us and self.saved >= self.vote_version
-                and not (self.stalled or self.diverged or self.disk_space >= SPACE_SPENT)
-                and self.is_promotable()):
+                and self.is_fit_to_lead() and self.is_promotable()):
             self.campaign(0 if sole_voter(&self.config, self.opt.id) else PRE, now_us)
         return 0
 
@@ -170,12 +171,13 @@ cdef class Raft:
 
     cdef int persisted(self, uint64_t version, uint64_t term, uint64_t index,
                        uint64_t now_us) except -1:
+        cdef uint64_t save_us
         if version > self.saved:
             if self.saved < self.vote_version <= version:
-                # Saving a vote takes none of the timeout. A candidate allows its voters two more
-                # syncs, as theirs may queue behind another.
-                self.election_due_us += (now_us - self.voted_us) * (
-                    3 if self.role == CANDIDATE else 1)
+                save_us = now_us - self.voted_us
+                self.election_due_us += save_us         # saving a vote takes none of the timeout
+                if self.role == CANDIDATE:
+                    self.election_due_us += VOTER_SYNCS * save_us
             self.saved = version
             if version == self.version:
                 self.saved_term = self.term
@@ -241,6 +243,9 @@ cdef class Raft:
         if self.disk_space != SPACE_AMPLE:              # let nodes with free space campaign first
             self.election_due_us += self.opt.timeout_us
 
+    cdef bint is_fit_to_lead(self) noexcept:
+        return not (self.stalled or self.diverged or self.disk_space >= SPACE_SPENT)
+
     cdef bint is_promotable(self) noexcept:
         """Return whether this node may campaign.
 
@@ -286,26 +291,22 @@ cdef class Raft:
         self.leader = 0
         if pre and self.role != FOLLOWER and self.first_retry_us < self.opt.min_timeout_us:
             self.first_retry_us *= 2            # the last campaign timed out
+        self.recovering_votes = slot_bit(self_slot) if self.recovering else 0
         if pre:
             self.role = PRECANDIDATE
-            self.votes = <uint32_t>1 << self_slot
-            self.recovering_votes = <uint32_t>self.recovering << self_slot
+            self.votes = slot_bit(self_slot)
         else:
             self.role = CANDIDATE
             self.elections += 1
             self.term += 1
-            self.vote = self.opt.id
+            self.cast_vote(self.opt.id, now_us)
             self.votes = 0                      # its own vote counts once it is saved
-            self.recovering_votes = <uint32_t>self.recovering << self_slot
             self.target = 0
-            self.version += 1
-            self.vote_version, self.voted_us = self.version, now_us
-            self.save = True
             self.verified = 0
             self.announced = 0
         self.schedule_retry(pre, now_us)
         for i in range(self.config.count):
-            if i == self_slot or not (self.config.voters | self.config.outgoing) >> i & 1:
+            if i == self_slot or not has_slot(self.config.voters | self.config.outgoing, i):
                 continue
             message(&m, MSG_VOTE, self.config.id[i], self.term + 1 if pre else self.term)
             m.flags = how
@@ -313,6 +314,13 @@ cdef class Raft:
             m.index_term = self.terms.last_term()
             self.send(&m, not pre)
         return 0
+
+    cdef void cast_vote(self, uint64_t candidate, uint64_t now_us) noexcept:
+        self.vote = candidate
+        self.voted_us = now_us
+        self.version += 1
+        self.vote_version = self.version
+        self.save = True
 
     cdef void schedule_retry(self, bint pre, uint64_t now_us) noexcept:
         """Set the time at which the campaign that begins now is repeated, if it finds no leader."""
@@ -341,7 +349,7 @@ cdef class Raft:
         if self.role == CANDIDATE:
             if self.saved < self.vote_version:  # `persisted` counts again
                 return 0
-            self.votes |= <uint32_t>1 << slot_of(&self.config, self.opt.id)
+            self.votes |= slot_bit(slot_of(&self.config, self.opt.id))
         reliable = self.votes & ~self.recovering_votes
         # The first election needs every vote, so that a partition cannot bootstrap two clusters.
         if not (all_have(&self.config, self.votes)
@@ -358,7 +366,8 @@ cdef class Raft:
                   "a candidate saves its own vote before it leads")
         self.elected_by_all = not quorum_has(&self.config, reliable)
         self.leader = self.opt.id
-        self.leader_lost = self.candidacies = 0
+        self.leader_lost = 0
+        self.candidacies = 0
         self.become_leader(now_us)
         return 0
 
@@ -380,10 +389,7 @@ cdef class Raft:
         else:
             granted = granted and (self.vote == 0 or self.vote == m.peer)
             if granted and self.vote == 0:
-                self.vote = m.peer
-                self.version += 1
-                self.vote_version, self.voted_us = self.version, now_us
-                self.save = True
+                self.cast_vote(m.peer, now_us)
             if granted:
                 self.reset_election(now_us)
         invariant(not granted or pre or self.vote == m.peer, "a node votes at most once in a term")
@@ -399,7 +405,7 @@ cdef class Raft:
         cdef bint current = (m.term == self.term and m.index == self.last
                              and m.index_term == self.terms.last_term())
         if (not current or self.role == LEADER or not is_voter(&self.config, self.opt.id)
-                or self.stalled or self.diverged or self.disk_space >= SPACE_SPENT):
+                or not self.is_fit_to_lead()):
             return 0
         return self.campaign(FORCED, now_us)
 
@@ -433,17 +439,18 @@ cdef class Raft:
     cdef int on_voted(self, const Message *m, uint64_t now_us) except -1:
         cdef bint pre = (m.flags & PRE) != 0
         cdef bint counts = not pre and self.role == CANDIDATE and m.term == self.term
-        cdef uint32_t slot = <uint32_t>1 << slot_of(&self.config, m.peer)
-        if pre and self.role == PRECANDIDATE and m.term == self.term + 1:
+        cdef uint32_t voter = slot_bit(slot_of(&self.config, m.peer))
+        cdef uint64_t campaign_term = self.term + 1 if pre else self.term
+        if pre and self.role == PRECANDIDATE and m.term == campaign_term:
             counts = True
         if not counts or not m.flags & GRANTED:
             return 0
-        invariant(m.term == self.term + pre, "a candidate counts only votes for its own term")
-        self.votes |= slot
+        invariant(m.term == campaign_term, "a candidate counts only votes for its own term")
+        self.votes |= voter
         if m.flags & RECOVERING:
-            self.recovering_votes |= slot
+            self.recovering_votes |= voter
         else:
-            self.recovering_votes &= ~slot
+            self.recovering_votes &= ~voter
         return self.count_votes(now_us)
 
     # ---------------------------------------------------------------------------------- appends
@@ -458,7 +465,8 @@ cdef class Raft:
         self.become_follower(m.term, m.peer, now_us)
         if self.target == 0:
             self.target = m.last
-        self.leader_lost = self.candidacies = 0
+        self.leader_lost = 0
+        self.candidacies = 0
         self.leader_commit = m.commit
         self.no_vote_until_us = now_us + self.opt.min_timeout_us
         self.reset_election(now_us)
@@ -484,11 +492,13 @@ cdef class Raft:
 
     cdef uint64_t last_contact_us(self, uint64_t now_us) noexcept:
         if self.role != LEADER:
-            return max(self.no_vote_until_us, self.opt.min_timeout_us) - self.opt.min_timeout_us
+            return self.no_vote_until_us - self.opt.min_timeout_us if self.no_vote_until_us else 0
         if sole_voter(&self.config, self.opt.id):
             return now_us
         # A leader that has not stepped down has been in contact, if only through a large frame.
-        return max(self.confirmed_us + self.opt.timeout_us, now_us) - self.opt.timeout_us
+        if now_us > self.confirmed_us + self.opt.timeout_us:
+            return now_us - self.opt.timeout_us
+        return self.confirmed_us
 
     # ====================================================================================== leader
     cdef void become_leader(self, uint64_t now_us) noexcept:
@@ -508,7 +518,7 @@ cdef class Raft:
             begin_term(&self.peers[i], self.last + 1)
         self.full_slots = 0
         if self.disk_space != SPACE_AMPLE or self.memory_full:
-            self.full_slots = <uint32_t>1 << slot_of(&self.config, self.opt.id)
+            self.full_slots = slot_bit(slot_of(&self.config, self.opt.id))
 
     cdef void set_config(self, const Config *config) noexcept:
         """Set the configuration, and reset the progress of each slot whose member changed."""
@@ -523,7 +533,7 @@ cdef class Raft:
         memset(p, 0, sizeof(Progress))
         p.next = self.last + 1
         p.state = PROBE
-        self.full_slots &= ~(<uint32_t>1 << slot)
+        self.set_full(slot, False)
 
     cdef void stop_leading(self) noexcept:
         self.waiting_count = 0                  # these reads are retried with the next leader
@@ -610,17 +620,14 @@ cdef class Raft:
         p.diverged = True
         for i in range(self.config.count):
             if self.peers[i].diverged:
-                slots |= <uint32_t>1 << i
+                slots |= slot_bit(i)
         if quorum_has(&self.config, slots):
             self.diverged = True
 
     cdef void update_disk_state(self, const Message *m, int slot) noexcept:
         """Record a follower's disk state. While it drops entries, it only gets heartbeats."""
         cdef Progress *p = &self.peers[slot]
-        if m.flags & FULL:
-            self.full_slots |= <uint32_t>1 << slot
-        else:
-            self.full_slots &= ~(<uint32_t>1 << slot)
+        self.set_full(slot, (m.flags & FULL) != 0)
         if m.flags & DROPPED and not p.dropping:
             self.rewind(p)
             p.dropping = True
@@ -637,9 +644,14 @@ cdef class Raft:
         cdef int slot = slot_of(&self.config, self.opt.id)
         self.memory_full = full
         if slot >= 0:
-            self.full_slots &= ~(<uint32_t>1 << slot)
-            self.full_slots |= <uint32_t>(full or self.disk_space != SPACE_AMPLE) << slot
+            self.set_full(slot, full or self.disk_space != SPACE_AMPLE)
         return 0
+
+    cdef void set_full(self, int slot, bint full) noexcept:
+        if full:
+            self.full_slots |= slot_bit(slot)
+        else:
+            self.full_slots &= ~slot_bit(slot)
 
     cdef bint no_space(self) noexcept:
         return self.full_slots != 0 and (self.disk_space != SPACE_AMPLE or self.is_majority_full())
@@ -652,7 +664,7 @@ cdef class Raft:
         cdef int i
         for i in range(self.config.count):
             if (self.config.id[i] != self.opt.id and self.peers[i].up and self.peers[i].acked_round
-                    and self.peers[i].match == self.last and not self.full_slots >> i & 1
+                    and self.peers[i].match == self.last and not has_slot(self.full_slots, i)
                     and is_voter(&self.config, self.config.id[i])):
                 return True
         return False
@@ -677,13 +689,13 @@ cdef class Raft:
         index = quorum_value(&self.config, match)
         if index <= self.commit or self.terms.at(index) != self.term:
             return 0
-        cdef bint ready = self.commit < self.noop <= index
+        cdef bint commits_noop = self.commit < self.noop <= index
         invariant(self.terms.at(index) == self.term,
                   "a leader counts replicas only of its own term's entries")
         invariant(is_majority(&self.config, holders(self, index)),
                   "a committed entry is durable on a quorum")
         self.commit = index
-        if ready:
+        if commits_noop:
             self.open_reads()
         for i in range(self.config.count):
             if self.peers[i].sent_commit < self.peers[i].want <= index:
@@ -694,7 +706,9 @@ cdef class Raft:
         cdef uint64_t match[MAX_MEMBERS]
         cdef int i
         for i in range(self.config.count):
-            match[i] = self.peers[i].match * (self.peers[i].up and self.config.id[i] != self.opt.id)
+            match[i] = 0
+            if self.peers[i].up and self.config.id[i] != self.opt.id:
+                match[i] = self.peers[i].match
         return quorum_value(&self.config, match)
 
     # ------------------------------------------------------------------------------------ reads
@@ -751,7 +765,7 @@ cdef class Raft:
                 last_us = max(last_us, self.round_us[p.acked_round % ROUNDS])
             if self.config.id[i] == self.opt.id or (
                     last_us and now_us <= last_us + self.opt.timeout_us):
-                slots |= <uint32_t>1 << i
+                slots |= slot_bit(i)
         return quorum_has(&self.config, slots)
 
     cdef int open_reads(self) except -1:
@@ -800,10 +814,9 @@ cdef class Raft:
         return self.config.id[best] if best >= 0 else 0
 
     cdef bint is_better_target(self, int a, int b) noexcept:
-        cdef bint only_a_has_space = self.full_slots >> b & 1 and not self.full_slots >> a & 1
-        cdef bint only_b_has_space = self.full_slots >> a & 1 and not self.full_slots >> b & 1
-        return only_a_has_space or (
-            not only_b_has_space and self.peers[a].match > self.peers[b].match)
+        if has_slot(self.full_slots, a) != has_slot(self.full_slots, b):
+            return has_slot(self.full_slots, b)
+        return self.peers[a].match > self.peers[b].match
 
     cdef bint is_target_caught_up(self) noexcept:
         """Return whether the target has the whole log and has not been sent TimeoutNow yet."""
@@ -1095,5 +1108,5 @@ cdef uint32_t holders(Raft raft, uint64_t index) noexcept:
     cdef int i
     for i in range(raft.config.count):
         if index <= (raft.durable if raft.config.id[i] == raft.opt.id else raft.peers[i].match):
-            slots |= <uint32_t>1 << i
+            slots |= slot_bit(i)
     return slots
