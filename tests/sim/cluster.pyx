@@ -11,7 +11,7 @@ from dengine._core.disk.segments cimport offset_of
 from dengine._core.http.request cimport with_idempotency_key
 from dengine._core.node cimport inbound as frames
 from dengine._core.node.driver cimport Driver
-from dengine._core.raft.members cimport slot_in
+from dengine._core.raft.members cimport ConfigEntry, slot_in
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.raft cimport Raft
 from dengine._core.raft.wire cimport FRAME_OK, Frame, frame_check
@@ -650,7 +650,7 @@ cdef class Cluster(AdminCluster):
 cdef bytes sessions_of(Driver driver):
     """Return the sessions in snapshot encoding, without the time and the node-local index up to
     which state machines were saved."""
-    cdef bytes engine = engine_encode((0, b""), driver.core.state)
+    cdef bytes engine = engine_encode(ConfigEntry(0, b""), driver.core.state)
     return engine[:len(engine) - 16 - (16 if driver.core.state.cluster_version > 1 else 0)]
 
 

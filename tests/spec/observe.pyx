@@ -1,6 +1,6 @@
 """Reads the state of a simulated node in the terms of the specification."""
 from dengine._core.node.driver cimport Driver
-from dengine._core.raft.members cimport VOTER, VOTER_OLD, Members, members_decode
+from dengine._core.raft.members cimport VOTER, VOTER_OLD, ConfigEntry, Members, members_decode
 from dengine._core.raft.raft cimport Raft
 from tests.sim.nodes cimport SimNode
 
@@ -27,7 +27,10 @@ def configurations(SimNode node not None):
     cdef Members m
     cdef Driver driver = node.driver
     out = []
-    for index, payload in driver.membership.configs:
+    cdef ConfigEntry config
+    for config in driver.membership.configs:
+        index = config.index
+        payload = config.payload
         if index == 0:
             continue                            # the initial one, not in the log yet
         if members_decode(payload, len(payload), &m):

@@ -23,7 +23,7 @@ from dengine._core.disk.segments cimport count_read_ahead
 from dengine._core.disk.worker cimport has_finished_job
 from dengine._core.node.queue cimport push
 from dengine._core.node.snapshots cimport live_bytes
-from dengine._core.raft.members cimport encode_members
+from dengine._core.raft.members cimport ConfigEntry, encode_members
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.progress cimport SNAPSHOT
 from dengine._core.raft.raft cimport Raft
@@ -553,7 +553,7 @@ cdef class Driver:
             core.members.min_timeout_ms = self.membership.min_timeout_ms
             payload = encode_members(&core.members)
             index = core.log.append(core.raft.term, ENTRY_CONFIG, payload, len(payload))
-            self.membership.adopt((index, payload))
+            self.membership.adopt(ConfigEntry(index, payload))
             n += 1 + self.requests.cluster_version.form()   # this entry, and any version switch
         payload = encode_jump(JUMP) if core.raft.elected_by_all else b""
         core.log.append(core.raft.term, ENTRY_NOOP, payload, len(payload))

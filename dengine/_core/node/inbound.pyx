@@ -20,7 +20,7 @@ from dengine._core.node.core cimport Core
 from dengine._core.node.queue cimport oldest
 from dengine._core.node.reads cimport TICKET_BITS
 from dengine._core.node.requests cimport RETRY_DELAY_US, has_piled_up, is_delete
-from dengine._core.raft.members cimport VOTER
+from dengine._core.raft.members cimport VOTER, ConfigEntry
 from dengine._core.raft.messages cimport DIVERGED, LEADER, REJECTED, RUNS, TERM_MAX, Message, Run
 from dengine._core.raft.progress cimport SNAPSHOT
 from dengine._core.raft.quorum cimport Config, config_from, quorum_has, slot_bit
@@ -407,7 +407,7 @@ cdef int append_accepted(Driver driver, const char *records, const Message *m) e
                                 core.log.last_crc) == 0, "entry breaks the log's CRC chain"
             core.log.append_record(at)
             if unlikely(r.kind == ENTRY_CONFIG):
-                driver.membership.adopt((r.index, at[RECORD_HEADER:r.length]))
+                driver.membership.adopt(ConfigEntry(r.index, at[RECORD_HEADER:r.length]))
         at += padded(r.length)
     return 0
 

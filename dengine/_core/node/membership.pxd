@@ -7,14 +7,14 @@ from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS
 from dengine._core.node.core cimport Core
-from dengine._core.raft.members cimport Members
+from dengine._core.raft.members cimport ConfigEntry, Members
 
 
 cdef class Membership:
     cdef Core core
     cdef uint32_t min_timeout_ms
     cdef bytes address                      # this node's address from its settings, or None
-    # (index, payload) of the latest configurations in the log, ascending. The last one is active.
+    # The latest ConfigEntry objects in the log, ascending. The last one is active.
     cdef list configs
     cdef uint64_t own_config                # index of the latest that includes this node; 0: none
     cdef bint in_progress                   # a change has further steps for the leader to take
@@ -25,9 +25,9 @@ cdef class Membership:
     cdef uint64_t catch_up_us[MAX_MEMBERS]  # when it began
     cdef public object on_members           # called when the members change, or None
 
-    # Activate a configuration, given as (index, payload) from the log or from a snapshot.
-    cdef int adopt(self, tuple config) except -1
-    cdef tuple newest(self)                 # the latest known configuration
+    # Activate a configuration from the log or from a snapshot.
+    cdef int adopt(self, ConfigEntry config) except -1
+    cdef ConfigEntry newest(self)           # the latest known configuration
     cdef int cut_configs(self, uint64_t to) except -1           # the log was truncated to `to`
     # Return whether the peer's votes and acknowledgements count: its incarnation must be the one
     # in the configuration.

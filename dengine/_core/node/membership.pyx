@@ -51,17 +51,16 @@ cdef class Membership:
                 or (core.contacts[slot].config and core.raft.config_index > core.raft.commit))
 
     # ------------------------------------------------------------------------- active configuration
-    cdef tuple newest(self):
-        return <tuple>self.configs[len(self.configs) - 1]
+    cdef ConfigEntry newest(self):
+        return <ConfigEntry>self.configs[len(self.configs) - 1]
 
-    cdef int adopt(self, tuple config) except -1:
+    cdef int adopt(self, ConfigEntry config) except -1:
         cdef Core core = self.core
-        cdef bytes payload = config[1]
         cdef int64_t changed
         cdef int i
         cdef Members m
         memset(&m, 0, sizeof(m))
-        if members_decode(payload, len(payload), &m):
+        if members_decode(config.payload, len(config.payload), &m):
             raise InvariantError("the log contains a configuration that this version cannot decode")
         if m.min_timeout_ms != self.min_timeout_ms:
             raise ConfigError(
@@ -69,7 +68,7 @@ cdef class Membership:
                 f"cluster was formed with {m.min_timeout_ms}; set it to {m.min_timeout_ms} and "
                 "restart")
         self.configs.append(config)
-        while len(self.configs) > 1 and self.configs[1][0] <= core.raft.commit:
+        while len(self.configs) > 1 and (<ConfigEntry>self.configs[1]).index <= core.raft.commit:
             del self.configs[0]                 # committed entries are never truncated
         core.log.shared = not is_sole_voter(&m, core.meta.state.node,
                                             core.meta.state.incarnation)
@@ -77,12 +76,12 @@ cdef class Membership:
         changed = assign_slots(&core.members, &m, core.meta.state.node, core.meta.state.incarnation)
         invariant(core.members.min_timeout_ms == self.min_timeout_ms,
                   "all members have the same minimum election timeout")
-        self.on_members_changed(changed, config[0])
+        self.on_members_changed(changed, config.index)
         if core.members.flags[slot_in(&core.members, core.meta.state.node)]:
-            self.own_config = config[0]
-        elif self.own_config > <uint64_t>config[0]:     # that entry was truncated
+            self.own_config = config.index
+        elif self.own_config > config.index:     # that entry was truncated
             self.own_config = 0
-        core.raft.excluded = 0 < self.own_config < <uint64_t>config[0]
+        core.raft.excluded = 0 < self.own_config < config.index
         for i in range(core.members.count):
             self.send_named(i)
         return 0
@@ -103,10 +102,11 @@ cdef class Membership:
         cdef uint64_t now = core.io.now_us(core.io.ctx)
         cdef uint64_t own = core.meta.state.node
         cdef Config config
-        cdef int i, others = 0
+        cdef bint has_others = False
+        cdef int i
         self.has_non_members = False
         for i in range(core.members.count):
-            others += core.members.flags[i] and core.members.id[i] != own
+            has_others |= core.members.flags[i] != 0 and core.members.id[i] != own
             self.has_non_members |= (core.members.flags[i] == 0
                                      and core.members.id[i] not in (0, own))
         if index or core.raft.config.count:     # otherwise the cluster is not bootstrapped yet
@@ -118,7 +118,7 @@ cdef class Membership:
             if core.contacts[i].up and not core.raft.peers[i].up and self.counts(i):
                 core.raft.link_up(core.members.id[i], now)
         self.in_progress = is_changing(&core.members)
-        if core.single_node and others:         # writes now need a registered session
+        if core.single_node and has_others:     # writes now need a registered session
             core.single_node = False
             core.writes.ready = False
         if self.on_members is not None:
@@ -128,7 +128,7 @@ cdef class Membership:
     cdef int cut_configs(self, uint64_t to) except -1:
         if self.core.raft.config_index <= to:
             return 0
-        while len(self.configs) > 1 and self.newest()[0] > to:
+        while len(self.configs) > 1 and self.newest().index > to:
             self.configs.pop()
         return self.adopt(self.configs.pop())   # at worst, the bootstrap configuration
 
@@ -252,7 +252,7 @@ cdef class Membership:
             raise InvariantError("this node leads, but another incarnation of it is a member")
         index = core.log.append(core.raft.term, ENTRY_CONFIG, payload, len(payload))
         core.raft.propose(1)
-        return self.adopt((index, payload))
+        return self.adopt(ConfigEntry(index, payload))
 
     cdef int advance_change(self, uint64_t now_us) except -1:
         """Take the next step of a change: leave the joint configuration, record a new learner's

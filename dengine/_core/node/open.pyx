@@ -16,8 +16,8 @@ from dengine._core.disk.segments cimport Segments
 from dengine._core.disk.worker cimport Worker
 from dengine._core.node.core cimport Core
 from dengine._core.node.snapshots cimport live_bytes
-from dengine._core.raft.members cimport (LEARNER, VOTER, Members, fill_member, is_sole_voter,
-                                         members_decode, slot_in)
+from dengine._core.raft.members cimport (LEARNER, VOTER, ConfigEntry, Members, fill_member,
+                                         is_sole_voter, members_decode, slot_in)
 from dengine._core.raft.messages cimport Options
 from dengine._core.raft.quorum cimport Config, config_from
 from dengine._core.raft.raft cimport Raft
@@ -171,9 +171,10 @@ cdef int identify(Driver driver, RecoveredLog found, bytes directory, object set
         driver.membership.configs = [engine_decode(core.checkpoint.loaded, core.state)]
         core.checkpoint.loaded = None
     for index in found.configs:
-        if not driver.membership.configs or index > driver.membership.newest()[0]:
+        if not driver.membership.configs or index > driver.membership.newest().index:
             r = <const Record *>core.log.record(index)
-            driver.membership.configs.append((index, (<const char *>r)[RECORD_HEADER:r.length]))
+            driver.membership.configs.append(
+                ConfigEntry(index, (<const char *>r)[RECORD_HEADER:r.length]))
     if driver.membership.configs:
         core.single_node = is_single_node(driver, directory, setup.from_directory)
         core.writes.ready = core.single_node
@@ -240,12 +241,13 @@ cdef uint64_t last_config_with_self(Driver driver) except? 0:
     cdef uint64_t own_config = 0
     cdef Members m
     cdef int slot
-    for index, payload in driver.membership.configs:
+    cdef ConfigEntry config
+    for config in driver.membership.configs:
         memset(&m, 0, sizeof(m))
-        if members_decode(payload, len(payload), &m) == 0:
+        if members_decode(config.payload, len(config.payload), &m) == 0:
             slot = slot_in(&m, driver.core.meta.state.node)
             if slot >= 0 and m.incarnation[slot] == driver.core.meta.state.incarnation:
-                own_config = index
+                own_config = config.index
     return own_config
 
 
@@ -254,7 +256,7 @@ cdef bint is_single_node(Driver driver, bytes directory, bint from_directory) ex
     cdef Core core = driver.core
     cdef Members m
     cdef bint one
-    cdef bytes payload = driver.membership.newest()[1]
+    cdef bytes payload = driver.membership.newest().payload
     memset(&m, 0, sizeof(m))
     if members_decode(payload, len(payload), &m):
         raise InvariantError("the log contains a configuration that this version cannot decode")

@@ -18,8 +18,8 @@ from dengine._core.disk.recovery cimport RecoveredLog
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
 from dengine._core.node.open cimport identify, open_meta, read_log
-from dengine._core.raft.members cimport (VOTER, VOTER_OLD, Members, encode_members, fill_member,
-                                         members_decode)
+from dengine._core.raft.members cimport (VOTER, VOTER_OLD, ConfigEntry, Members, encode_members,
+                                         fill_member, members_decode)
 from dengine._core.snapshot.file cimport TOKENS, SnapshotHeader, SnapshotReader, SnapshotWriter
 from dengine._core.snapshot.metadata cimport engine_decode, engine_encode, format_of
 from dengine._core.store.command cimport encode_jump
@@ -107,13 +107,15 @@ cdef dict create_single_node(object files, object setup, ReplicatedState old, Sn
     state.tokens = old.tokens
     state.skip_revisions(jump_from(kv.revision))
     memset(&m, 0, sizeof(m))
-    fill_member(&m, 0, setup.node, setup.incarnation, VOTER, setup.members[0][1])
+    _, address = setup.members[0]
+    fill_member(&m, 0, setup.node, setup.incarnation, VOTER, address)
     m.count = 1
     m.min_timeout_ms = setup.min_timeout_ms
+    config = ConfigEntry(1, encode_members(&m))
     h.format = format_of(state)
     h.cluster = setup.cluster
     h.incarnation = setup.incarnation
-    writer.open(io, directory + b"/snapshot", h, engine_encode((1, encode_members(&m)), state),
+    writer.open(io, directory + b"/snapshot", h, engine_encode(config, state),
                 None, kv.pin())
     writer.leases = state.leases.pin()
     writer.commands = state.machine_log.pin()
@@ -163,7 +165,7 @@ def describe(directory, setup) -> dict:
         return {"node": core.meta.state.node, "cluster": core.meta.state.cluster,
                 "last": core.log.last, "term": core.log.last_term,
                 "commit": max(found.commit, core.checkpoint.base.index),
-                "voters": (voters_of(driver.membership.newest()[1])
+                "voters": (voters_of(driver.membership.newest().payload)
                            if driver.membership.configs else []),
                 "warnings": core.warnings}
     finally:

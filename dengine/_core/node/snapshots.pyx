@@ -12,6 +12,7 @@ from dengine._core.disk.budget cimport Budget
 from dengine._core.disk.log cimport SMALL, fits_in_active
 from dengine._core.disk.preallocation cimport Segment
 from dengine._core.disk.record cimport ENTRY_NOOP
+from dengine._core.raft.members cimport ConfigEntry
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.progress cimport SNAPSHOT
 from dengine._core.raft.wire cimport FRAME_FETCH, FRAME_OFFER, FRAME_PIECE, Outbox, PieceFields
@@ -362,7 +363,7 @@ cdef class Snapshots:
         cdef Core core = self.core
         cdef Loader loader = core.transfer.loader
         cdef Offer *o = &core.transfer.offer
-        cdef tuple config
+        cdef ConfigEntry config
         cdef KV old
         cdef Leases leases
         if (loader.complete and core.raft.role != LEADER and o.index > core.raft.commit

@@ -30,6 +30,11 @@ ctypedef struct Members:
     uint16_t address_size[MAX_MEMBERS]
     char address[MAX_MEMBERS][256]
 
+cdef class ConfigEntry:
+    # An encoded configuration, from the log or from a snapshot.
+    cdef uint64_t index         # of its entry in the log
+    cdef bytes payload
+
 cdef bytes encode_members(const Members *m)
 cdef int members_decode(const char *p, size_t n, Members *out) noexcept nogil
 # Set one slot of `m`. Raise ValueError if the slot or the address is out of range.

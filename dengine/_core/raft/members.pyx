@@ -2,6 +2,7 @@
 
 This module only computes configurations. It does not depend on the log or on Raft roles.
 """
+cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.string cimport memcpy
 
@@ -17,6 +18,13 @@ cdef enum:
 
 
 # --------------------------------------------------------------------------------------- encoding
+@cython.final
+cdef class ConfigEntry:
+    def __cinit__(self, uint64_t index, bytes payload not None):
+        self.index = index
+        self.payload = payload
+
+
 cdef bytes encode_members(const Members *m):
     cdef size_t n = 8
     cdef int i, members = 0

@@ -12,13 +12,13 @@
 # Those results, leases, state machine commands, tokens and client sessions have their own frames.
 from libc.stdint cimport uint32_t
 
+from dengine._core.raft.members cimport ConfigEntry
 from dengine._core.snapshot.file cimport SnapshotReader
 from dengine._core.store.state cimport ReplicatedState
 
 # Return the snapshot format for this state's cluster version. dengine 0.1 reads format 1.
 cdef uint32_t format_of(ReplicatedState state) noexcept
 
-# Encode the metadata. `config` is the (index, payload) of a configuration entry.
-cdef bytes engine_encode(tuple config, ReplicatedState state)
+cdef bytes engine_encode(ConfigEntry config, ReplicatedState state)
 # Restore everything but the store's items into `state`, and return the configuration.
-cdef tuple engine_decode(SnapshotReader loaded, ReplicatedState state)
+cdef ConfigEntry engine_decode(SnapshotReader loaded, ReplicatedState state)

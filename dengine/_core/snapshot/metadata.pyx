@@ -27,8 +27,8 @@ cdef uint32_t format_of(ReplicatedState state) noexcept:
     return FORMAT(SNAPSHOT_FORMAT) if FORMAT(0) else state.cluster_version
 
 
-cdef bytes engine_encode(tuple config, ReplicatedState state):
-    cdef bytes payload = config[1]
+cdef bytes engine_encode(ConfigEntry config, ReplicatedState state):
+    cdef bytes payload = config.payload
     cdef Sessions sessions = state.sessions
     cdef uint32_t counts[MAX_MEMBERS]
     cdef bint numbered = format_of(state) > 1
@@ -43,7 +43,7 @@ cdef bytes engine_encode(tuple config, ReplicatedState state):
     w.at = <uint8_t *>PyBytes_AS_STRING(out)
     w.end = w.at + size
     w.bad = False
-    put_u64(&w, config[0])
+    put_u64(&w, config.index)
     put_u32(&w, <uint32_t>PyBytes_GET_SIZE(payload))
     put_bytes(&w, PyBytes_AS_STRING(payload), PyBytes_GET_SIZE(payload))
     put_u32(&w, sessions.count)
@@ -83,7 +83,7 @@ cdef uint32_t results_of(const Session *r, bint numbered, Writer *w) noexcept:
     return count
 
 
-cdef tuple engine_decode(SnapshotReader loaded, ReplicatedState state):
+cdef ConfigEntry engine_decode(SnapshotReader loaded, ReplicatedState state):
     cdef bytes engine = loaded.engine
     cdef bint numbered = loaded.header.format > 1
     cdef Sessions sessions = state.sessions
@@ -135,4 +135,4 @@ cdef tuple engine_decode(SnapshotReader loaded, ReplicatedState state):
     if r.bad or r.at != r.end or state.cluster_version > MAX_VERSION:
         raise FormatError("the snapshot's metadata has fields unknown to this version; use the "
                           "dengine version that wrote it, or a later one")
-    return index, PyBytes_FromStringAndSize(payload, n)
+    return ConfigEntry(index, PyBytes_FromStringAndSize(payload, n))
