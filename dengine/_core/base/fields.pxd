@@ -1,5 +1,5 @@
 # Bounds-checked reading and writing of little-endian, unpadded fields in a buffer.
-from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
 cdef enum:
@@ -78,3 +78,7 @@ cdef inline void put_u64(Writer *w, uint64_t x) noexcept nogil:
 
 cdef inline size_t padded(size_t n) noexcept nogil:
     return (n + 7) & ~<size_t>7
+
+cdef inline int order_of(int64_t a, int64_t b) noexcept nogil:
+    """Return -1, 0 or 1, as memcmp does for bytes."""
+    return -1 if a < b else 1 if a > b else 0

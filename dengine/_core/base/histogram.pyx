@@ -29,7 +29,7 @@ init_buckets()
 
 cdef size_t bucket_of(uint64_t us) noexcept nogil:
     cdef size_t bucket = BUCKETS[min(64 - __builtin_clzll(us | 1), BITS)]
-    return bucket + (us > BOUNDS_US[bucket])
+    return bucket + 1 if us > BOUNDS_US[bucket] else bucket
 
 
 cdef dict histogram_to_dict(const Histogram *h):

@@ -16,7 +16,8 @@ cdef void record_step(Stopwatch *w, const Io *io, uint64_t wall_us, uint64_t blo
     if io.cpu_us != NULL:
         # If the thread never slept, it was preempted rather than blocked.
         blocked_us = blocked_us - w.blocked_us if io.sleeps(io.ctx) != w.sleeps else 0
-        w.blocked += blocked_us > BLOCKED_US
+        if blocked_us > BLOCKED_US:
+            w.blocked += 1
         # CPU time inside system calls is counted twice, so cap the result at the wall time.
         took = min(took, io.cpu_us(io.ctx) - w.cpu_us + blocked_us)
     if took > w.longest_us:

@@ -8,6 +8,7 @@ from libc.stdint cimport SIZE_MAX, int64_t, uint64_t, uintptr_t
 from libc.stdlib cimport free, malloc, qsort
 from libc.string cimport memcmp
 
+from dengine._core.base.fields cimport order_of
 from dengine._core.base.interfaces cimport Item
 from dengine._core.calls.engine cimport EngineBase
 from dengine._core.calls.machines cimport NumberCall
@@ -209,4 +210,4 @@ cdef int by_key(const void *one, const void *other) noexcept nogil:
 
 cdef inline int compare_keys(const Edit *e, const char *key, size_t size) noexcept nogil:
     cdef int order = memcmp(e.data, key, min(size, <size_t>e.key_size))
-    return order if order != 0 else (e.key_size > size) - (e.key_size < size)
+    return order if order != 0 else order_of(e.key_size, size)

@@ -136,10 +136,11 @@ cdef tuple syntax_error(bytes body, str message):
     found = re.fullmatch(r"JSON is malformed: (.*) \(byte (\d+)\)", message)
     if found is None:
         return f"The body is not valid JSON: {message}", EXAMPLE
-    at = int(found[2])
+    problem, offset = found.groups()
+    at = int(offset)
     before = body[:at]
     line, column = before.count(b"\n") + 1, at - before.rfind(b"\n")
-    what = (f"The body is not valid JSON: {found[1]}, at line {line}, column {column}, before"
+    what = (f"The body is not valid JSON: {problem}, at line {line}, column {column}, before"
             f" {body[at:at + 12].decode(errors='replace')!r}")
     if b"'" in before or body[at:at + 1] == b"'":
         return what, ("Put strings in double quotation marks; on the Windows command line, escape"

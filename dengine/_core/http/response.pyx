@@ -52,6 +52,10 @@ NUMBERS = number_outcomes()
 ROWS = {NUMBERS[name]: row for name, row in OUTCOMES.items()}
 
 # Per problem: the status line, the other headers, and the body without its closing brace.
+cdef enum:                      # bytes of the response to a write, without the revision's digits
+    PUT_BODY = 13               # {"revision":}
+    DELETE_BODY = 25            # {"revision":,"deleted":1}
+
 cdef list PROBLEM_BYTES = [None] * PROBLEMS
 cdef char date[29]              # cached Date header (RFC 9110): Sun, 06 Nov 1994 08:49:37 GMT
 cdef uint8_t width[128]         # encoded length of each ASCII character in a JSON string
@@ -191,7 +195,8 @@ cdef int put_written(Out *out, Shape shape, uint64_t revision, int deleted) exce
         put_c(out, b"\"\r\n")
     put_c(out, b"Dengine-Revision: ")
     digits = put_number(out, revision)
-    put_length(out, b"\r\nContent-Type: application/json", digits + (13 if deleted < 0 else 25))
+    put_length(out, b"\r\nContent-Type: application/json",
+               digits + (PUT_BODY if deleted < 0 else DELETE_BODY))
     put_c(out, b"{\"revision\":")
     put_number(out, revision)
     if deleted >= 0:
@@ -217,7 +222,8 @@ cdef int put_problem(Out *out, Shape shape, int problem, uint64_t revision) exce
 
 
 cdef int put_detailed(Out *out, Shape shape, int problem, str detail) except -1:
-    cdef bytes line = PROBLEM_BYTES[problem][0], headers = PROBLEM_BYTES[problem][1], body
+    cdef bytes line, headers, body
+    line, headers, _ = PROBLEM_BYTES[problem]
     status, code = ROWS[problem][:2]
     body = encode({"type": f"urn:dengine:problem:{code}", "title": REASONS[status],
                    "status": status, "detail": f"{detail}.", "code": code})
@@ -228,7 +234,8 @@ cdef int put_detailed(Out *out, Shape shape, int problem, str detail) except -1:
 
 
 cdef int put_translated(Out *out, Shape shape, int problem, str detail, object translate) except -1:
-    cdef bytes headers = PROBLEM_BYTES[problem][1], body
+    cdef bytes headers, body
+    _, headers, _ = PROBLEM_BYTES[problem]
     row = ROWS[problem]
     status, body = translate(row.http, detail or row.detail())
     put_head(out, STATUS_LINES[status], shape)

@@ -137,18 +137,19 @@ cdef int put_result(Out *out, list parts, str name, dict fields, result, revisio
 
 cdef int put_row(Out *out, list parts, tuple row) except -1:
     """Write a row of a short response. Leave others to be encoded as the client reads."""
-    cdef bytes key = row[0], value = row[1]
+    cdef bytes key, value
+    key, value, revision, created, version, lease = row
     if parts or out.size + (0 if value is None else <size_t>len(value)) > LARGE // 2:
         parts += pop_since(out, 0), row
         return 0
     put_field(out, b'{"key', key, len(key))
     if value is not None:
         put_field(out, b',"value', value, len(value))
-    put_unsigned(out, b',"revision":', row[2])
-    put_unsigned(out, b',"created":', row[3])
-    put_unsigned(out, b',"version":', row[4])
-    if row[5]:
-        put_unsigned(out, b',"lease":', row[5])
+    put_unsigned(out, b',"revision":', revision)
+    put_unsigned(out, b',"created":', created)
+    put_unsigned(out, b',"version":', version)
+    if lease:
+        put_unsigned(out, b',"lease":', lease)
     return put_text(out, b"}")
 
 

@@ -81,7 +81,8 @@ cdef int add(Driver driver, Members *m, uint64_t node, bytes address, bint promo
     if not 0 < len(address) <= 255:
         raise RequestError("the address must be 1 to 255 bytes long; use host:port")
     for i in range(m.count):
-        members += m.flags[i] != 0
+        if m.flags[i]:
+            members += 1
         known = m.address[i][:m.address_size[i]]
         if m.id[i] == driver.core.meta.state.node:      # a restored log has only a default
             known = driver.membership.address or known
@@ -108,8 +109,9 @@ cdef int require_majority(Driver driver, const Members *m, int slot) except -1:
     for i in range(m.count):
         if m.flags[i] & VOTER and i != slot:
             voters += 1
-            connected += m.id[i] == core.meta.state.node or (
-                core.contacts[i].up and driver.membership.counts(i))
+            if m.id[i] == core.meta.state.node or (
+                    core.contacts[i].up and driver.membership.counts(i)):
+                connected += 1
     if 2 * connected <= voters:
         raise UnavailableError(f"no majority: only {connected} of the {voters} remaining voters "
                                "are connected; start the others first")

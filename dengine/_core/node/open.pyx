@@ -21,7 +21,7 @@ from dengine._core.raft.members cimport (LEARNER, VOTER, ConfigEntry, Members, f
 from dengine._core.raft.messages cimport Options
 from dengine._core.raft.quorum cimport Config, config_from
 from dengine._core.raft.raft cimport Raft
-from dengine._core.snapshot.checkpoint cimport Checkpoint
+from dengine._core.snapshot.checkpoint cimport WHOLE, Checkpoint
 from dengine._core.snapshot.metadata cimport engine_decode
 from dengine._core.snapshot.transfer cimport Transfer
 from dengine._core.store.idempotency cimport BYTES_PER_RESULT
@@ -34,6 +34,8 @@ from dengine.errors import CorruptionError, FormatError, InvariantError
 
 cdef enum:
     IDLE_US = 10000             # idle time after which the sync watermark is updated
+    # WHOLE over the golden ratio, which spreads any number of nodes: 0, 0.62, 0.24, 0.86, 0.48...
+    STAGGER_STEP = 159
 
 
 cdef int open_meta(Meta meta, const Io *io, bytes directory, bint exists, list names,
@@ -122,7 +124,7 @@ cdef RecoveredLog read_log(Driver driver, bytes directory, list names, list snap
     driver.membership.min_timeout_ms = setup.min_timeout_ms
     core.single_node = len(setup.members) == 1  # overridden by the log's configuration
     core.checkpoint = Checkpoint()
-    core.checkpoint.stagger = 159 * (setup.node - 1) % 256  # 0, 0.62, 0.24, 0.86, 0.48, ...
+    core.checkpoint.stagger = STAGGER_STEP * (setup.node - 1) % WHOLE
     core.kv = core.checkpoint.open(core.io, directory + b"/snapshot", snapshots,
                                    core.meta.state.cluster, core.background, warnings,
                                    setup.progress)

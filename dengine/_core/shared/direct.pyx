@@ -9,6 +9,7 @@ from posix.mman cimport (MAP_FAILED, MAP_FIXED, MAP_SHARED, PROT_NONE, PROT_READ
 from posix.resource cimport RLIM_INFINITY, RLIMIT_AS, getrlimit, rlimit
 from posix.stat cimport fstat, struct_stat
 
+from dengine._core.base.fields cimport order_of
 from dengine._core.base.interfaces cimport EVENTUAL, LINEARIZABLE, MAX_VALUE, Item, likely, unlikely
 from dengine._core.shared.clock cimport now_us
 from dengine._core.store.kv cimport BUCKET_SLOTS, DIRECTORY_BITS, Bucket, Slot, hash_of
@@ -271,7 +272,7 @@ cdef inline int order(const char *data, size_t size, Key key) noexcept:
         if data[i] != key.data[i]:
             return 1 if <uint8_t>data[i] > <uint8_t>key.data[i] else -1
         i += 1
-    return (size > key.size) - (size < key.size)
+    return order_of(size, key.size)
 
 
 cdef inline bytes copy_bytes(Reading *r, const char *data, size_t n):
@@ -366,7 +367,7 @@ cdef int search(Reading *r, const Node *node, Key key) noexcept:
             low = middle + 1
         else:
             high = middle
-    return low - (node.height > 0)
+    return low - 1 if node.height > 0 else low
 
 
 cdef void collect(Reading *r, uint64_t root, Walk *walk) noexcept:
@@ -384,7 +385,9 @@ cdef void visit(Reading *r, uint64_t address, int above, Walk *walk) noexcept:
     walk.visits -= 1
     first, end = search(r, &copy.node, walk.low), copy.node.count
     if walk.high.data != NULL:
-        end = search(r, &copy.node, walk.high) + (copy.node.height > 0)
+        end = search(r, &copy.node, walk.high)
+        if copy.node.height > 0:                # that child may have keys below the bound
+            end += 1
     for i in range(end - first):
         if walk.count == walk.limit or r.failed:
             return

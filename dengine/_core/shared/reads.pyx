@@ -65,7 +65,8 @@ def first_page(Driver driver, dict pins, uint64_t id, of, part, limit, max_bytes
     """Return `state` and a page. Keep a pin only if that is not the whole range."""
     cdef Pin pinned = driver.core.kv.pin()
     cdef tuple found = page(pinned, of, part, limit, max_bytes)
-    if not found[2]:
+    _, _, is_last = found
+    if not is_last:
         pins[id] = pinned
     return pinned.revision, pinned.count, found
 

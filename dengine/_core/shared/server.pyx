@@ -244,7 +244,8 @@ cdef class Connection:
         except Exception as error:
             return self.send_result(head.id, error)
         if (read := READS.get(name)) is None:
-            self.in_flight += HEAVY * (head.id != 0)
+            if head.id != 0:
+                self.in_flight += HEAVY
             self.calls.start(head.id, name, args, head.policy, head.timeout_ms / 1000.0,
                              (<const char *>&head.session)[:sizeof(SessionFields)])
             return False

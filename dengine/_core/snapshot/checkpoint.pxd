@@ -12,6 +12,9 @@ from dengine._core.snapshot.transfer cimport Offer
 from dengine._core.store.idempotency cimport PinnedResults
 from dengine._core.store.kv cimport KV
 
+cdef enum:
+    WHOLE = 256                             # `stagger` and `wait` are fractions of this
+
 
 cdef class Checkpoint:
     cdef const Io *io
@@ -24,9 +27,9 @@ cdef class Checkpoint:
     cdef bint entries_wait                  # but not before the log has grown by half of `size`
     cdef uint64_t bytes                     # or after this many bytes of log
     # Keeps the nodes of a cluster from all taking snapshots at once. Delays this node's first
-    # snapshot, and so all later ones, by this many 256ths of both thresholds.
+    # snapshot, and so all later ones, by this fraction of both thresholds.
     cdef uint64_t stagger
-    cdef uint64_t wait                      # thresholds in 256ths: 256, plus `stagger` at first
+    cdef uint64_t wait                      # scales both: WHOLE, plus `stagger` at first
     cdef uint64_t size                      # of the newest file; also a floor for `bytes`
     cdef uint64_t raw                       # its uncompressed size; 0: unknown
     cdef uint32_t header_crc                # of that file
@@ -95,6 +98,7 @@ cdef inline void track_size(Checkpoint checkpoint, uint64_t live, uint64_t appli
     elif checkpoint.tracked < checkpoint.replayed:      # it was deleted before this start
         checkpoint.shrunk_due_us = now_us
     elif checkpoint.shrunk_due_us == 0:
-        checkpoint.shrunk_due_us = now_us + checkpoint.shrink_us * (256 + checkpoint.stagger) // 256
+        checkpoint.shrunk_due_us = (now_us + checkpoint.shrink_us
+                                    + checkpoint.shrink_us * checkpoint.stagger // WHOLE)
     checkpoint.deleted = checkpoint.peak - live
     checkpoint.tracked = applied

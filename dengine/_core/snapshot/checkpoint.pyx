@@ -40,7 +40,7 @@ cdef class Checkpoint:
                 self.stale = [n for n in self.stale if n != name]
                 break
         self.indexes = [index_of(n) for n in found if n not in self.damaged + self.stale]
-        self.wait = 256 + (0 if self.indexes else self.stagger)
+        self.wait = WHOLE + (0 if self.indexes else self.stagger)
         return kv
 
     def load(self, str name not None, uint64_t cluster, KV kv not None, progress):
@@ -106,10 +106,10 @@ cdef class Checkpoint:
             return False
         if self.needs_second or 0 < self.shrunk_due_us <= now_us:
             return True
-        if grown >= max(self.bytes, self.size) * self.wait // 256:
+        if grown >= max(self.bytes, self.size) * self.wait // WHOLE:
             return True
-        return applied - self.base.index >= self.entries * self.wait // 256 and (
-            not self.entries_wait or grown >= self.size // 2 * self.wait // 256)
+        return applied - self.base.index >= self.entries * self.wait // WHOLE and (
+            not self.entries_wait or grown >= self.size // 2 * self.wait // WHOLE)
 
     cdef int begin(self, SnapshotHeader *header, KV kv, bytes engine, PinnedResults cached_results,
                    uint64_t written, uint64_t live) except -1:
@@ -136,7 +136,7 @@ cdef class Checkpoint:
             return 0
         self.taken += 1
         self.written = self.begun
-        self.wait = 256
+        self.wait = WHOLE
         self.peak = self.begun_live
         self.shrunk_due_us = 0
         self.needs_second = self.begun_shrunk
@@ -165,7 +165,7 @@ cdef class Checkpoint:
         invariant(offer.index > self.base.index, "only older snapshots are replaced")
         for index in self.indexes:
             self.remove(index)
-        self.wait = 256 + (self.stagger or 128)     # stay out of phase with the leader
+        self.wait = WHOLE + (self.stagger or WHOLE // 2)    # stay out of phase with the leader
         self.indexes = [offer.index]
         self.keep = offer.index
         self.base.index = self.base.newest = offer.index

@@ -40,7 +40,8 @@ cdef int64_t leases_load(const char *p, size_t n, uint64_t *last, Leases into) e
         if r.bad or id <= last[0] or not 0 < ttl <= LEASE_TTL_MAX or size > MAX_KEY:
             return -1
         last[0] = id
-        single += size != 0
+        if size != 0:
+            single += 1
         if into is not None:
             into.append(id, ttl, deadline, key, size)
     return single

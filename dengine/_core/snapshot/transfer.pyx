@@ -261,7 +261,8 @@ cdef class Transfer:
     cdef Piece *on_read(self, const Job *job) except? NULL:
         cdef Piece *p = <Piece *>job.owned
         self.sources[p.slot].reading = False
-        self.sources[p.slot].sent += p.offset + p.size == self.sources[p.slot].size
+        if p.offset + p.size == self.sources[p.slot].size:
+            self.sources[p.slot].sent += 1
         if job.error:
             self.mark_unusable(&self.sources[p.slot].request)
             self.close_source(p.slot)

@@ -422,7 +422,8 @@ cdef class ReplicatedState:
             kv.revision = before
             ended += 1
             c.key_size = self.leases.first_key(id, key)
-        kv.revision += ended != 0
+        if ended:
+            kv.revision += 1
         self.leases.end(id)
         kv.torn = False
         return ended
@@ -454,7 +455,8 @@ cdef class ReplicatedState:
             e = &changes[i % (2 * PREFETCH_DISTANCE)]
             changed |= change(self, &e.command, &e.lookup)
             kv.revision = before
-        kv.revision += changed
+        if changed:
+            kv.revision += 1
         kv.torn = False
         out.status = OK if changed else MISSING
         out.revision = kv.revision

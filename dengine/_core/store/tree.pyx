@@ -6,6 +6,7 @@ leave the same items in the tree. The modification itself comes last and cannot 
 from libc.stdint cimport INT64_MAX
 from libc.string cimport memcmp, memcpy, memmove, memset
 
+from dengine._core.base.fields cimport order_of
 from dengine._core.base.interfaces cimport unlikely
 from dengine._core.base.memory cimport release_reserve
 
@@ -171,7 +172,8 @@ cdef const Item *tree_seek_below(const Node *root, Cursor *at,
     cdef int slot
     at.depth = 0
     while node != NULL:
-        slot = node.count - (node.height > 0)       # the last child, or past the last item
+        # The last child, or past the last item.
+        slot = node.count - 1 if node.height > 0 else node.count
         if key != NULL:
             slot = search(node, key, key_size, &found)
         at.node[at.depth] = node
@@ -256,7 +258,7 @@ cdef int own_path(Node **root, Path *path) noexcept nogil:
 
 cdef int split_path(Node **root, Path *path, const Item *item, bint append) noexcept nogil:
     """Split the full leaf of a private path and its full ancestors, from the top down."""
-    cdef int level = path.depth - 1
+    cdef int kept, level = path.depth - 1
     cdef Node *node
     while level >= 0 and path.node[level].count == FANOUT:
         level -= 1
@@ -273,9 +275,14 @@ cdef int split_path(Node **root, Path *path, const Item *item, bint append) noex
         path.depth += 1
         level = 0
     for level in range(level + 1, path.depth):
-        # Appends leave the left node full, but a new inner node needs at least one child.
         node = path.node[level]
-        if split(path, level, FANOUT // 2 if not append else FANOUT - (node.height > 0), item) < 0:
+        if not append:
+            kept = FANOUT // 2
+        elif node.height > 0:
+            kept = FANOUT - 1                   # a new inner node needs at least one child
+        else:
+            kept = FANOUT                       # appends leave the left node full
+        if split(path, level, kept, item) < 0:
             return -1
     return 0
 
@@ -471,7 +478,7 @@ cdef inline int order_common(const Node *node, const char *key, uint32_t key_siz
 cdef int order(const Item *item, const char *key, uint32_t key_size) noexcept nogil:
     cdef int c = memcmp(item.data, key, min(item.key_size, key_size))
     if c == 0:
-        return (item.key_size > key_size) - (item.key_size < key_size)
+        return order_of(item.key_size, key_size)
     return 1 if c > 0 else -1
 
 

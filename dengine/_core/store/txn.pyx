@@ -5,7 +5,7 @@ from libc.stdint cimport int64_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.string cimport memcmp, memcpy, memset
 
-from dengine._core.base.fields cimport read_from
+from dengine._core.base.fields cimport order_of, read_from
 from dengine._core.base.interfaces cimport (CONFLICT, LEASE_GONE, LOCK_KEY, MAX_KEY, NO_NUMBER, OK,
                                             TOO_MUCH, Item, unlikely)
 from dengine._core.store.command cimport COMMAND_HEADER, DELETE, PUT, TXN, command_decode
@@ -200,7 +200,8 @@ cdef class Txn:
                 if self.exact and tree_remove(&self.root, op.key, op.head.key_size) < 0:
                     raise MemoryError
             elif op.head.kind == READ or op.head.kind == TOUCH:     # both copy the value
-                self.changes += op.head.kind == TOUCH
+                if op.head.kind == TOUCH:
+                    self.changes += 1
                 item = self.find(&op)
                 self.result_bytes += self.written + (0 if item == NULL else item.value_size)
             elif op.head.kind == NEST:
@@ -262,7 +263,8 @@ cdef class Txn:
     cdef bint can_attach(self, const Operation *op) noexcept:
         """Return whether the lease has capacity for this key. An attached key needs none."""
         cdef const Item *item = self.kv.get(op.key, op.head.key_size)
-        self.attaching += item == NULL or item.lease != op.head.number
+        if item == NULL or item.lease != op.head.number:
+            self.attaching += 1
         return self.has_lease(self.state, op.head.number, self.attaching)
 
     cdef int estimate_range(self, const Operation *op) except -1:
@@ -504,7 +506,7 @@ cdef inline bint value_holds(const Comparison *c, const Item *item) noexcept:
 
 cdef inline int compare_bytes(const char *a, size_t a_size, const char *b, size_t b_size) noexcept:
     cdef int order = memcmp(a, b, min(a_size, b_size))
-    return order if order else (a_size > b_size) - (a_size < b_size)
+    return order if order else order_of(a_size, b_size)
 
 
 cdef inline bint satisfies(int relation, int order) noexcept:

@@ -6,6 +6,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from cpython.ref cimport PyObject
 from libc.string cimport memcmp
 
+from dengine._core.base.fields cimport order_of
 from dengine._core.base.interfaces cimport unlikely
 from dengine._core.store.history cimport History, row_after, row_before, value_after, value_before
 from dengine._core.store.scan cimport after, lower_of
@@ -327,7 +328,8 @@ cdef class Watchers(EvictionListener):
                 if e.value_size >= 0:
                     value = PyBytes_FromStringAndSize(value_after(e), e.value_size)
                 if key in edits:                    # keep the first old value and the last new one
-                    edits[key] = edits[key][0], value, edits[key][2]
+                    before, _, existed = edits[key]
+                    edits[key] = before, value, existed
                 else:
                     before = None
                     if filter.detail == BOTH and e.before_size >= 0:
@@ -364,7 +366,7 @@ cdef int compare_key(const Edit *e, bytes key) noexcept:
     """Compare the Edit's key with `key`, like memcmp."""
     cdef size_t n = PyBytes_GET_SIZE(key)
     cdef int c = memcmp(e.data, PyBytes_AS_STRING(key), min(n, <size_t>e.key_size))
-    return c if c != 0 else (e.key_size > n) - (e.key_size < n)
+    return c if c != 0 else order_of(e.key_size, n)
 
 
 cdef bytes common_prefix(bytes low, bytes high):
