@@ -108,7 +108,8 @@ cdef class Mailbox:
         cdef Py_ssize_t i
         del self.futures[:len(futures)], self.values[:len(futures)]
         for i in range(len(futures)):
-            future, value = <PendingFuture>futures[i], values[i]
+            future = <PendingFuture>futures[i]
+            value = values[i]
             if future is None:
                 (<ReadGroup>value).read(finished)
             elif type(value) is not Failure:
@@ -240,7 +241,8 @@ cdef class Mailboxes:
                 elif not box.scheduled:
                     box.schedule(box.direct)
             except RuntimeError:                # the loop is closed, so nothing is waiting
-                box.futures, box.values = [], []
+                box.futures = []
+                box.values = []
 
     cdef Mailbox mailbox_for(self, Driver driver, object loop):
         cdef Mailbox box = self.boxes.get(loop)
@@ -373,10 +375,13 @@ cdef class EngineBase(WriteCalls):
         cdef bytes command = write.command
         if is_read_only(command):
             call = TxnRead.__new__(TxnRead)
-            call.op, call.policy, call.key = GET, LINEARIZABLE, command
+            call.op = GET
+            call.policy = LINEARIZABLE
+            call.key = command
         else:
             call = AsyncCall.__new__(AsyncCall)
-            call.op, call.command = TXN, command
+            call.op = TXN
+            call.command = command
         call.argument = write.result
         return self.begin(call, timeout)
 

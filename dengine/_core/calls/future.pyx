@@ -143,7 +143,8 @@ cdef class PendingFuture:
 
     cdef int run_callback(self) except -1:
         """Run the callback the way an asyncio.Handle would."""
-        callback, context = self.callback, self.context
+        callback = self.callback
+        context = self.context
         self.callback = self.context = None
         try:
             PyContext_Enter(context)
@@ -190,7 +191,8 @@ cdef class PendingFuture:
         if context is None:
             context = PyContext_CopyCurrent()
         if self.pending and self.delegate is None and self.callback is None:
-            self.callback, self.context = fn, context
+            self.callback = fn
+            self.context = context
         else:
             self.get_delegate().add_done_callback(Relay(fn, self), context=context)
 

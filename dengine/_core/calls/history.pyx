@@ -125,8 +125,10 @@ cdef class Rewind:
     def __cinit__(self, EngineBase engine not None, uint64_t revision, uint64_t newest,
                   bytes low not None, bytes high, limit):
         self.engine = engine
-        self.revision, self.newest = revision, newest
-        self.low, self.high = low, high
+        self.revision = revision
+        self.newest = newest
+        self.low = low
+        self.high = high
         self.first = []
         self.limit = SIZE_MAX if limit is None else limit
 

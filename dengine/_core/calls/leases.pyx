@@ -96,7 +96,8 @@ def predecessor(Driver driver not None, Pin pin not None, bytes prefix not None,
         if item.mod_revision == token:
             queued |= item.data[:item.key_size] == key
         elif latest < item.mod_revision < token:
-            found, latest = item, item.mod_revision
+            found = item
+            latest = item.mod_revision
         item = scan.step()
     if not queued or found == NULL:
         return b"" if queued else None, pin.revision, False

@@ -68,13 +68,15 @@ def look_ahead(MachineLog log not None, verdicts) -> None:
         settled = settled_number(command)
         confirmed = max(confirmed, number if settled is None else <uint64_t>settled)
         if command[1] == c'@':
-            verdicts.read, verdicts.confirmed = number, confirmed
+            verdicts.read = number
+            verdicts.confirmed = confirmed
             verdicts.take(command[1:1 + command[0]], command[header_size(command):])
             confirmed = verdicts.confirmed
     while confirmed < number and (log.commands[confirmed - log.state_number][1] == c'@'
                                   or confirmed + 1 in verdicts.failed):
         confirmed += 1                          # these need no confirmation
-    verdicts.read, verdicts.confirmed = number, confirmed
+    verdicts.read = number
+    verdicts.confirmed = confirmed
 
 
 def release(held, uint64_t settled, results, loop, deliver) -> None:

@@ -116,7 +116,8 @@ cdef class LocalStore(WriteCalls):
 
     def _take_loaded(self, Driver driver not None):
         """In place of `__init__`, take over a driver from node/readonly."""
-        self.driver, self.core = driver, driver.core
+        self.driver = driver
+        self.core = driver.core
         self.usable = self.blocking = self.is_read_only = True
 
     cdef int pause(self) except -1:
@@ -348,7 +349,8 @@ cdef class LocalStore(WriteCalls):
             flusher_busy = worker is not None and not self.core.flusher.is_drained()
             idle += 1
             if not self.core.flusher.is_drained() or applied != self.core.state.applied:
-                applied, idle = self.core.state.applied, 0
+                applied = self.core.state.applied
+                idle = 0
             if unlikely(self.core.prealloc.full):
                 self.shorten_waits(call)
             if (worker is None and not self.core.flusher.is_drained()

@@ -6,7 +6,8 @@ from dengine._core.node.driver cimport Driver
 from dengine._core.store.command cimport TOKEN, encode_token
 from dengine._core.store.tokens cimport CREATE, REPLACE, SWAP, digest_of
 
-NAME_EXISTS, NOT_FOUND = <int>CONFLICT, <int>MISSING
+NAME_EXISTS = <int>CONFLICT
+NOT_FOUND = <int>MISSING
 
 
 def create(EngineBase engine not None, bytes name not None, bytes record not None, *, timeout=None):

@@ -284,7 +284,8 @@ cdef list names_of(object operations):
     cdef PyObject *name
     cdef PyObject *fields
     for i in range(len(names)):
-        operation, position = names[i], 0
+        operation = names[i]
+        position = 0
         if not PyDict_Next(operation, &position, &name, &fields):   # much faster than items()
             raise RequestError("an operation changed while it was read")
         names[i] = <object>name

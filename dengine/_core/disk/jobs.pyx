@@ -253,7 +253,9 @@ cdef int create_file(Job *job, const Io *io) noexcept nogil:
         error = FAILPOINT(b"prepare.write") or -io.allocate(io.ctx, job.fd, 0, job.size)
         allocated = error in (0, ENOSPC, EDQUOT, EFBIG, EIO)
         if not allocated:                           # unsupported by this file system
-            error, job.size, job.fallback_size = 0, job.fallback_size, 0
+            error = 0
+            job.size = job.fallback_size
+            job.fallback_size = 0
     if error == 0 and not allocated:
         error = write_zeros(job, io, job.fd)
     error = error or rename_file(job, io, not allocated)

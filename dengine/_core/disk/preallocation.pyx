@@ -132,7 +132,8 @@ cdef class Preallocator:
             self.overwriting |= self.stop_zeros()
             if self.zeroing != NULL and self.zeroing.tag == self.prepared.epoch:
                 self.zeroed = self.zeroing.offset       # the job may not have written anything
-            s, self.prepared = self.prepared, NULL
+            s = self.prepared
+            self.prepared = NULL
         else:
             s = self.take_reserve(whole_pages(SEGMENT_DATA + size))
         invariant(s.size >= SEGMENT_DATA + size, "a new segment has space for its first record")

@@ -147,7 +147,8 @@ cdef class Recovery:
         self.restart(self.base.index, self.base.term, self.base.crc)
         read(self.segments, fd, self.window, PAGE, 0)
         if header_decode(self.window, &h):
-            h.format, h.size = 0, size
+            h.format = 0
+            h.size = size
         s = segment_new(epoch, h.size, fd)
         s.format = h.format
         s.first = self.base.index + 1

@@ -139,7 +139,8 @@ cdef tuple syntax_error(bytes body, str message):
     problem, offset = found.groups()
     at = int(offset)
     before = body[:at]
-    line, column = before.count(b"\n") + 1, at - before.rfind(b"\n")
+    line = before.count(b"\n") + 1
+    column = at - before.rfind(b"\n")
     what = (f"The body is not valid JSON: {problem}, at line {line}, column {column}, before"
             f" {body[at:at + 12].decode(errors='replace')!r}")
     if b"'" in before or body[at:at + 1] == b"'":

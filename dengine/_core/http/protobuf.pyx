@@ -67,15 +67,23 @@ cdef class Codec:
     cdef dict defaults
 
     def __cinit__(self):
-        self.by_name, self.by_number, self.defaults = {}, {}, {}
+        self.by_name = {}
+        self.by_number = {}
+        self.defaults = {}
 
     def add_field(self, str name not None, uint64_t number, kind, bint repeated):
         cdef Field field = Field.__new__(Field)
-        field.name, field.number, field.repeated = name, number, repeated
+        field.name = name
+        field.number = number
+        field.repeated = repeated
         if isinstance(kind, Codec):
-            field.kind, field.codec, default = MESSAGE, kind, None
+            field.kind = MESSAGE
+            field.codec = kind
+            default = None
         elif isinstance(kind, int):
-            field.kind, field.choices, default = ENUM, kind, 0
+            field.kind = ENUM
+            field.choices = kind
+            default = 0
         else:
             field.kind, default = SCALARS[kind]
         self.by_name[name] = self.by_number[number] = field

@@ -518,7 +518,8 @@ def by_name(list fields not None) -> dict:
     cdef dict headers = {}
     cdef bytes name, value
     for name, value in fields:
-        key, text = name.decode("latin-1").lower(), value.decode("latin-1").strip()
+        key = name.decode("latin-1").lower()
+        text = value.decode("latin-1").strip()
         headers[key] = f"{headers[key]}, {text}" if key in headers else text
     return headers
 

@@ -410,7 +410,9 @@ cdef int put_base64(Out *out, const uint8_t *p, size_t n) except -1:
     out.size += size
     while n >= 3:
         encode_group(to, p)
-        to, p, n = to + 4, p + 3, n - 3
+        to = to + 4
+        p = p + 3
+        n = n - 3
     if n:
         last = [p[0], p[1] if n == 2 else 0, 0]
         encode_group(to, last)
@@ -449,7 +451,8 @@ cdef int build_tables() except -1:
         width[i] = 2
         letter[i] = to
     for i in range(4096):
-        pairs[i][0], pairs[i][1] = BASE64[i >> 6], BASE64[i & 63]
+        pairs[i][0] = BASE64[i >> 6]
+        pairs[i][1] = BASE64[i & 63]
     for i, row in ROWS.items():
         reason = REASONS[row.http]
         detail = row.detail().replace('"', '\\"')

@@ -170,7 +170,8 @@ cdef class ResponseWriter:
     def end(self, bytes last not None, status, str code not None):
         cdef Slot slot = self.slot
         if slot is not None:
-            what, counts = (status, code), slot.connection.server.handled
+            what = (status, code)
+            counts = slot.connection.server.handled
             counts[what] = counts.get(what, 0) + 1
             slot.connection.handler_done(slot, last)
             if unlikely(slot.head is not None):
@@ -673,8 +674,12 @@ cdef class Connection(RequestSink):
         cdef bytes command
         if not caught_up and slot.caller.must_catch_up(slot.command):
             read = CatchUp.__new__(CatchUp)
-            read.slot, read.key, read.deadline_us = slot, slot.key, slot.deadline_us
-            read.op, read.policy, read.can_fail_over = GET, LINEARIZABLE, True
+            read.slot = slot
+            read.key = slot.key
+            read.deadline_us = slot.deadline_us
+            read.op = GET
+            read.policy = LINEARIZABLE
+            read.can_fail_over = True
             return self.server.driver.submit(read)
         if id := slot.caller.denied_lease(slot.command):
             self.server.put_error(slot.shape, FORBIDDEN, OUTCOMES["FORBIDDEN"].detail(
@@ -1029,7 +1034,8 @@ cdef class HttpServer:
 
     def flush_traces(self):
         """Pass the pending batch to the tracer."""
-        traces, self.traces = self.traces, []
+        traces = self.traces
+        self.traces = []
         self.trace(traces)
 
     def drain(self):

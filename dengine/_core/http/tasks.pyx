@@ -29,7 +29,9 @@ cdef class Tasks:
 
     def create_task(self, coroutine):
         cdef Task task = Task.__new__(Task)
-        task.loop, task.coroutine, task.context = self.loop, coroutine, PyContext_CopyCurrent()
+        task.loop = self.loop
+        task.coroutine = coroutine
+        task.context = PyContext_CopyCurrent()
         if not self.new:
             self.loop.call_soon(self.run)
         self.new.append(task)

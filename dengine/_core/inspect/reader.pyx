@@ -27,11 +27,15 @@ cdef extern from "<fcntl.h>" nogil:
 cdef enum:
     WINDOW = 4 << 20            # bytes read at once, or one record that is larger
 
-PAGE, SEGMENT_DATA = PAGE_BYTES, DATA_AT
+PAGE = PAGE_BYTES
+SEGMENT_DATA = DATA_AT
 # Size of each struct. No checksum covers the rest of its page.
-SLOT_BYTES, HEADER_BYTES, MARK_BYTES = sizeof(MetaSlot), sizeof(SegmentHeader), sizeof(MarkPage)
+SLOT_BYTES = sizeof(MetaSlot)
+HEADER_BYTES = sizeof(SegmentHeader)
+MARK_BYTES = sizeof(MarkPage)
 # Where the optional extension lies within a meta slot.
-EXTENSION_START, EXTENSION_END = EXTENSION_AT, EXTENSION_AT + sizeof(SlotExtension)
+EXTENSION_START = EXTENSION_AT
+EXTENSION_END = EXTENSION_AT + sizeof(SlotExtension)
 # These names appear in the output of `dengine log`, so they must not change.
 KINDS = {1: "noop", 2: "command", 3: "config", 4: "tick", 5: "switch", 6: "renewal", 7: "switch",
          8: "switch", 9: "switch"}

@@ -43,7 +43,8 @@ cdef class Core:
             self.is_empty &= not 0 < (self.target or commit) <= self.state.applied
             self.current_us = max(self.current_us or now_us,
                                   contact_us if self.state.applied >= commit else self.target_us)
-            self.target, self.target_us = commit, contact_us
+            self.target = commit
+            self.target_us = contact_us
         if self.raft.diverged:
             self.unavailable = "its log has diverged from the leader's"
         elif now_us <= self.current_us + self.election_us():

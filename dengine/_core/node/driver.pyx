@@ -390,7 +390,8 @@ cdef class Driver:
             return True
         cdef uint64_t stored = raft.stored_by_others()
         if stored >= self.awaited_index:
-            self.awaited_index, self.awaited_us = raft.last, now_us
+            self.awaited_index = raft.last
+            self.awaited_us = now_us
         self.lag_us = min(max(self.lag_us, now_us - self.awaited_us), MAX_LAG * timeout_us)
         return (now_us > since_us + timeout_us + 2 * self.lag_us
                 and now_us < self.awaited_us + timeout_us and stored != 0)

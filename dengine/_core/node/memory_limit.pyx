@@ -109,7 +109,8 @@ cdef class MemoryLimit:
         cdef bint innermost = True
         self.limit = self.others = 0
         for stat, limits in self.cgroups:
-            limit, used = UNLIMITED, own
+            limit = UNLIMITED
+            used = own
             for path in limits:
                 if read_file(path, text):
                     limit = min(limit, number_after(text, b"", UNLIMITED))
@@ -122,7 +123,8 @@ cdef class MemoryLimit:
                             number_after(text, b"\nshmem ", 0), heap)
             if 0 < limit < UNLIMITED and limit - used < least:
                 least = limit - used
-                self.limit, self.others = limit, used - own
+                self.limit = limit
+                self.others = used - own
             innermost = False
         return 0
 
@@ -153,7 +155,9 @@ cdef class MemoryLimit:
         if self.machine_low and not self.reported_low:
             messages.append("less than a tenth of this machine's memory is available, so the "
                             "kernel may kill this process; free some, or set limits.memory_bytes")
-        self.reported_full, self.reported_low, self.has_news = self.full, self.machine_low, False
+        self.reported_full = self.full
+        self.reported_low = self.machine_low
+        self.has_news = False
         if self.on_warning is not None:
             for message in messages:
                 self.on_warning(message)

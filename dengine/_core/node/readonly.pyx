@@ -57,9 +57,15 @@ def load(files, list segments, list snapshots, setup) -> Driver:
     cdef ReadOnlyIo kept = IOS.setdefault(files.fd, ReadOnlyIo())
     cdef Io *io = &kept.io
     io[0] = kernel_at(files)[0]
-    io.open, io.pwritev, io.unshare = open_to_read, no_write, no_unshare
-    io.fdatasync, io.sync_dir = no_sync, no_sync_dir
-    core.io, core.meta, core.log, core.warnings = io, Meta(), Log(), []
+    io.open = open_to_read
+    io.pwritev = no_write
+    io.unshare = no_unshare
+    io.fdatasync = no_sync
+    io.sync_dir = no_sync_dir
+    core.io = io
+    core.meta = Meta()
+    core.log = Log()
+    core.warnings = []
     core.meta.read_only = True
     try:
         open_meta(core.meta, io, directory, True, [], setup)
@@ -98,8 +104,11 @@ def save(Driver driver not None, bytes directory not None) -> None:
     cdef SnapshotHeader h
     memset(&h, 0, sizeof(h))
     h.format = format_of(core.state)
-    h.cluster, h.incarnation = core.meta.state.cluster, core.meta.state.incarnation
-    h.index, h.term, h.last_crc = core.log.last, core.log.last_term, core.log.last_crc
+    h.cluster = core.meta.state.cluster
+    h.incarnation = core.meta.state.incarnation
+    h.index = core.log.last
+    h.term = core.log.last_term
+    h.last_crc = core.log.last_crc
     writer.open(kernel(), directory, &h, engine_encode(driver.membership.newest(), core.state),
                 core.state.idempotency.pin(), core.kv.pin())
     writer.leases = core.state.leases.pin()

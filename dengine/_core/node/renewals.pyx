@@ -46,7 +46,8 @@ cdef class Renewals:
                        PyBytes_GET_SIZE(payload))
             done += n
             entries += 1
-        self.appended, self.count = self.count, 0
+        self.appended = self.count
+        self.count = 0
         for i in range(self.waiting):
             if self.requests[i].index == 0:
                 self.requests[i].index = log.last

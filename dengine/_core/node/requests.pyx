@@ -310,7 +310,8 @@ cdef class Requests:
         cdef bint overdue = core.state.overdue
         core.state.overdue = False
         if not core.single_node:
-            clock.continuous, clock.wall_offset_ms = False, 0
+            clock.continuous = False
+            clock.wall_offset_ms = 0
         clock.observe(now_us)
         if (not can_expire and core.state.applied >= self.stamped) or not self.may_count(now_us):
             clock.stop()

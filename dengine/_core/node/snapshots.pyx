@@ -389,8 +389,8 @@ cdef class Snapshots:
             core.state.applied = o.index
             core.state.history.reset(core.kv.revision)
             core.background.release(old.detach_storage(), free_detached_kv)
-            core.state.leases.expired, core.state.leases.renewed = (
-                leases.expired, leases.renewed)
+            core.state.leases.expired = leases.expired
+            core.state.leases.renewed = leases.renewed
             core.background.release(leases.detach_storage(), free_detached_leases)
             core.writes.restore_session(core.state.sessions, core.results)
             core.raft.restart(o.index, o.term)
@@ -423,7 +423,8 @@ cdef class Snapshots:
         core.kv = core.state.kv = empty
         core.state.idempotency = Idempotency()
         core.state.leases = Leases()
-        core.state.leases.expired, core.state.leases.renewed = old.expired, old.renewed
+        core.state.leases.expired = old.expired
+        core.state.leases.renewed = old.renewed
         core.state.history.reset(empty.revision)
         old = None
         loader.reader = None

@@ -90,7 +90,9 @@ cdef class NodeMemory:
             munmap(at, HUGE_PAGE)
             return
         madvise(at, HUGE_PAGE, MADV_DONTDUMP)
-        self.memory, self.size, self.file_size = at, HUGE_PAGE, file.st_size
+        self.memory = at
+        self.size = HUGE_PAGE
+        self.file_size = file.st_size
 
     def unmap(self):
         unmap(self)
@@ -122,7 +124,8 @@ cdef class NodeMemory:
         if move_mapping(self.memory, self.size, size, to) == MAP_FAILED:
             munmap(to, size)
             return False
-        self.memory, self.size = to, size
+        self.memory = to
+        self.size = size
         return True
 
     # ------------------------------------------------------------------------------ one attempt
@@ -142,9 +145,14 @@ cdef class NodeMemory:
         copy_once(&r.roots, &table.roots, sizeof(Roots))
         if unlikely(r.roots.extent > self.size) and not self.grow(r.roots.extent):
             return False
-        r.memory, r.size, r.base = self.memory, self.size, table.base
+        r.memory = self.memory
+        r.size = self.size
+        r.base = table.base
         r.clock_offset_us = load_acquire(&table.clock_offset_us)
-        r.now_ms, r.room, r.mod_revision, r.failed = 0, room, 0, False
+        r.now_ms = 0
+        r.room = room
+        r.mod_revision = 0
+        r.failed = False
         return True
 
     cdef inline bint is_current(self, const Reading *r) noexcept:
@@ -183,7 +191,9 @@ cdef class NodeMemory:
         cdef int _
         prefix, start, end, limit, walk.reverse = of
         cdef bytes low = max(prefix, start), high = lower_of(end, after(prefix))
-        walk.low, walk.high, walk.items = key_of(low), key_of(high), items
+        walk.low = key_of(low)
+        walk.high = key_of(high)
+        walk.items = items
         walk.limit = min(SIZE_MAX if limit is None else <size_t>limit, <size_t>MAX_ROWS + 1)
         if high is not None and low >= high:
             walk.limit = 0
@@ -371,7 +381,8 @@ cdef int search(Reading *r, const Node *node, Key key) noexcept:
 
 
 cdef void collect(Reading *r, uint64_t root, Walk *walk) noexcept:
-    walk.count, walk.visits = 0, 2 * (walk.limit + DEPTH)
+    walk.count = 0
+    walk.visits = 2 * (walk.limit + DEPTH)
     if root and walk.limit:
         visit(r, root, DEPTH, walk)
 
@@ -383,7 +394,8 @@ cdef void visit(Reading *r, uint64_t address, int above, Walk *walk) noexcept:
     if r.failed or not fetch_node(r, &copy, address, above):
         return
     walk.visits -= 1
-    first, end = search(r, &copy.node, walk.low), copy.node.count
+    first = search(r, &copy.node, walk.low)
+    end = copy.node.count
     if walk.high.data != NULL:
         end = search(r, &copy.node, walk.high)
         if copy.node.height > 0:                # that child may have keys below the bound

@@ -117,7 +117,8 @@ cdef class Link:
         cdef int error, flags = 0 if wait and not uses_gevent() else NO_WAIT
         if self.start:
             memmove(self.buffer, self.buffer + self.start, self.end - self.start)
-            self.start, self.end = 0, self.end - self.start
+            self.end -= self.start
+            self.start = 0
         self.buffer = <char *>grown(self.buffer, self.end + BUFFER, &self.capacity, 1, BUFFER)
         with nogil:
             n = recv(self.fd, self.buffer + self.end, self.capacity - self.end, flags)
@@ -131,7 +132,8 @@ cdef class Link:
         cdef Py_ssize_t n
         if self.start == self.end and self.capacity and may_poll(polling) and not uses_gevent():
             n = receive_until(self.fd, self.buffer, self.capacity, now_us() + POLL_US)
-            self.start, self.end = 0, max(n, 0)
+            self.start = 0
+            self.end = max(n, 0)
             count_poll(polling, n > 0)
         return 0
 
@@ -184,7 +186,8 @@ cdef class Link:
         cdef bint failed
         if head == NULL:
             return None
-        body, failed = body_of(head), head.status > CONFLICT
+        body = body_of(head)
+        failed = head.status > CONFLICT
         self.shrink()
         if failed:
             raise unpack_error(body)

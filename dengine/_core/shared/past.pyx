@@ -58,8 +58,10 @@ cdef int undo(Pin pin, const Edit *e, bint exists) except -1:
     item = item_new(e.data, e.key_size, value_before(e), e.before_size)
     if item == NULL:
         raise MemoryError
-    item.create_revision, item.mod_revision = e.create_revision, e.mod_revision
-    item.version, item.lease = e.version, e.before_lease
+    item.create_revision = e.create_revision
+    item.mod_revision = e.mod_revision
+    item.version = e.version
+    item.lease = e.before_lease
     if tree_insert(&pin.root, item) < 0:
         item_drop(item)
         raise MemoryError

@@ -160,7 +160,9 @@ cdef class Buffered:
     cdef object buffer, popleft, refill
 
     def __cinit__(self, buffer, refill=bool):
-        self.buffer, self.popleft, self.refill = buffer, buffer.popleft, refill
+        self.buffer = buffer
+        self.popleft = buffer.popleft
+        self.refill = refill
 
     def __reduce__(self):
         return Buffered, (self.buffer, self.refill)

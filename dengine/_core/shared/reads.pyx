@@ -75,7 +75,8 @@ cpdef tuple page(Pin pin, list of, uint8_t part, size_t limit, size_t max_bytes)
     """Return the items of a page, the bound that resumes the range, and whether it has ended."""
     prefix, start, end, total, reverse = of
     cdef Scan rest = scan_of(pin.root, prefix, start, end, total, reverse, part)
-    limit, max_bytes = min(limit, <size_t>MAX_ITEMS), min(max_bytes, MAX_BYTES)
+    limit = min(limit, <size_t>MAX_ITEMS)
+    max_bytes = min(max_bytes, MAX_BYTES)
     items = rest.take(limit, max_bytes) if part > PAIRS else encode_items(rest, limit, max_bytes)
     return items, rest.bound(), rest.ended
 

@@ -216,8 +216,10 @@ cdef class Connection:
         else:
             pending.op = body[0]
             if pending.op == TXN and is_read_only(command := body[:head.size]):
-                pending.op, pending.policy, pending.key, pending.is_txn = (
-                    GET, LINEARIZABLE, command, True)
+                pending.op = GET
+                pending.policy = LINEARIZABLE
+                pending.key = command
+                pending.is_txn = True
             else:
                 pending.command = encode_in_session(body, head.size, <const char *>&head.session)
         pending.weight = 1 if pending.call is None else HEAVY
@@ -249,7 +251,8 @@ cdef class Connection:
             self.calls.start(head.id, name, args, head.policy, head.timeout_ms / 1000.0,
                              (<const char *>&head.session)[:sizeof(SessionFields)])
             return False
-        pending.op, pending.call = GET, (read, args)
+        pending.op = GET
+        pending.call = (read, args)
         pending.policy = LINEARIZABLE if name == "lock_position" else head.policy
         if not self.core.may_read(pending.policy):
             return True
@@ -282,9 +285,13 @@ cdef class Connection:
         cdef bytes body
         try:
             succeeded, revision, number, results = evaluate(self.core.kv, pending.key)
-            body, status = pack(results), OK if succeeded else CONFLICT
+            body = pack(results)
+            status = OK if succeeded else CONFLICT
         except Error as error:
-            body, status, revision, number = pack_error(error), CALL_FAILED, 0, 0
+            body = pack_error(error)
+            status = CALL_FAILED
+            revision = 0
+            number = 0
         head = head_of(len(body), pending.id, revision, number, status)
         return self.add(&head, body)
 
@@ -324,7 +331,9 @@ cdef class Connection:
         head = head_of(0, id, core.kv.revision, 0, MISSING)
         if item != NULL and unlikely(item.value_size > LARGE) and self.calls.backlog.must_wait():
             pending = Pending.__new__(Pending)
-            pending.id, pending.key, pending.pin = id, key[:size], pin
+            pending.id = id
+            pending.key = key[:size]
+            pending.pin = pin
             return self.defer(pending)
         if pin:
             self.pins[pin] = core.kv.pin()
@@ -369,7 +378,8 @@ cdef class Connection:
         cdef bytes data
         cdef Py_ssize_t sent = 0
         if responses:
-            self.responses, self.response_bytes = [], 0
+            self.responses = []
+            self.response_bytes = 0
             if self.transport is not None and not self.transport.is_closing():
                 data = responses[0] if len(responses) == 1 else b"".join(responses)
                 if not self.transport.get_write_buffer_size():      # uvloop would send it later
@@ -397,6 +407,9 @@ cdef inline ResponseHead head_of(uint32_t size, uint32_t id, uint64_t revision, 
                                  uint8_t status) noexcept:
     cdef ResponseHead head
     memset(&head, 0, sizeof(head))
-    head.size, head.id, head.status = size, id, status
-    head.revision, head.number = revision, number
+    head.size = size
+    head.id = id
+    head.status = status
+    head.revision = revision
+    head.number = number
     return head

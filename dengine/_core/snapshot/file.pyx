@@ -222,7 +222,8 @@ cdef class SnapshotWriter(Work):
             self.table_at += PyBytes_GET_SIZE(piece)
             if piece:
                 return self.write_frame(kind, PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
-            self.tables, self.table_at = self.tables[1:], 0
+            self.tables = self.tables[1:]
+            self.table_at = 0
         if self.item != NULL:
             self.raw = <char *>grown(self.raw, encoded_size(self.item), &self.capacity, 1, BUFFER)
         with nogil:

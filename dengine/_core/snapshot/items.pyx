@@ -46,7 +46,9 @@ cdef int64_t items_check(const char *p, size_t n, uint64_t revision, char *last_
             return -1
         if not first and not ascends(before, before_size, x.key, x.key_size):
             return -1
-        before, before_size, first = x.key, x.key_size, False
+        before = x.key
+        before_size = x.key_size
+        first = False
         count += 1
     if count > 0:
         memcpy(last_key, before, before_size)

@@ -92,7 +92,8 @@ cdef class History:
         if revision <= self.base:                   # an earlier change of this revision did not fit
             return False
         if revision != self.current_revision:
-            self.current_revision, self.current_bytes = revision, 0
+            self.current_revision = revision
+            self.current_bytes = 0
         if self.current_bytes + n > LARGE:
             extra = size = max(size, <size_t>LARGE)
         self.current_bytes += size

@@ -111,7 +111,8 @@ cdef class Idempotency:
             for i in range(first, next):
                 ring[i % size] = self.chunks[i % self.ring_size]
             free(self.chunks)
-            self.chunks, self.ring_size = ring, size
+            self.chunks = ring
+            self.ring_size = size
         if (chunk := new_chunk()) == NULL:
             raise MemoryError
         chunk.refs = 1
@@ -157,7 +158,9 @@ cdef class Idempotency:
         out.chunks = <Chunk **>calloc(count + 1, sizeof(Chunk *))
         if out.chunks == NULL:
             raise MemoryError
-        out.count, out.at, out.next = count, self.first - first * CHUNK, self.next - first * CHUNK
+        out.count = count
+        out.at = self.first - first * CHUNK
+        out.next = self.next - first * CHUNK
         for i in range(count):
             out.chunks[i] = self.chunks[(first + i) % self.ring_size]
             add_relaxed(&out.chunks[i].refs, 1)

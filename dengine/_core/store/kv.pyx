@@ -51,7 +51,9 @@ cdef class KV:
         cdef DetachedKV *r = <DetachedKV *>malloc(sizeof(DetachedKV))
         if r == NULL:
             raise out_of_memory()
-        r.root, r.directory, r.depth = self.root, self.directory, self.depth
+        r.root = self.root
+        r.directory = self.directory
+        r.depth = self.depth
         self.root = NULL
         self.directory = NULL
         self.hint_key = None
@@ -216,7 +218,8 @@ cdef class KV:
         cdef Pin pin = Pin.__new__(Pin)
         tree_hold(self.root)
         pin.root = self.root
-        pin.kv, pin.pinned = self, self.pinned
+        pin.kv = self
+        pin.pinned = self.pinned
         pin.revision = self.pinned = self.revision
         pin.count = self.count
         return pin

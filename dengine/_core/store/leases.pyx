@@ -41,7 +41,9 @@ cdef class Leases:
         cdef DetachedLeases *r = <DetachedLeases *>malloc(sizeof(DetachedLeases))
         if r == NULL:
             raise out_of_memory()
-        r.root, r.keys, r.queue = self.root, self.keys, self.queue
+        r.root = self.root
+        r.keys = self.keys
+        r.queue = self.queue
         self.root = self.keys = NULL
         self.queue = NULL
         self.count = self.capacity = 0

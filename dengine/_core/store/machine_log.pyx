@@ -65,7 +65,8 @@ cdef class MachineLog:
         for command in self.commands[:n]:
             self.size -= PyBytes_GET_SIZE(command)
         # No other thread can run between these three updates, so a snapshot sees all or none.
-        self.state, self.state_number = state, number
+        self.state = state
+        self.state_number = number
         del self.commands[:n]
 
 

@@ -261,7 +261,9 @@ cdef class ReplicatedState:
         if before == NULL:
             return False
         if before.fingerprint != c.fingerprint:
-            out.status, out.revision, out.number = MISMATCH, 0, 0
+            out.status = MISMATCH
+            out.revision = 0
+            out.number = 0
             return True
         out.revision = before.revision
         out.number = before.number
@@ -296,7 +298,8 @@ cdef class ReplicatedState:
         if c.op == BATCH:
             return self.execute_batch(c, out)
         if unlikely(c.key_size) and c.op in (TXN, REVOKE) and not is_in_scope(self.leases, c):
-            out.status, out.revision = LEASE_GONE, self.kv.revision
+            out.status = LEASE_GONE
+            out.revision = self.kv.revision
             return self.txn.reset()
         if c.op == TXN:
             self.clock.advance(c.time_ms)
@@ -369,18 +372,23 @@ cdef class ReplicatedState:
         cdef Cursor at
         self.clock.advance(c.time_ms)
         if item != NULL and item.lease == c.lease:      # a retry, which reads its position again
-            out.status, out.revision, out.number = OK, item.mod_revision, 1
+            out.status = OK
+            out.revision = item.mod_revision
+            out.number = 1
             return 0
         if item != NULL or self.leases.find(c.lease) != NULL:
-            out.status, out.revision = CONFLICT, self.kv.revision
+            out.status = CONFLICT
+            out.revision = self.kv.revision
             return 0
         item = tree_seek(self.kv.root, &at, c.key, prefix_size)
         out.number = (item != NULL and item.key_size >= prefix_size
                       and memcmp(item.data, c.key, prefix_size) == 0)
         self.leases.create(c.lease, c.ttl, self.clock.now_ms, b"", 0)
-        put.op, put.ttl = PUT, 0
+        put.op = PUT
+        put.ttl = 0
         change_one(self, &put)
-        out.status, out.revision = OK, self.kv.revision
+        out.status = OK
+        out.revision = self.kv.revision
         return 0
 
     cdef int compact(self, const Command *c, Outcome *out) except -1:

@@ -58,7 +58,8 @@ cdef Tokens tokens_from(list pieces):
     cdef Reader r
     read_from(&r, PyBytes_AS_STRING(all), PyBytes_GET_SIZE(all))
     while r.at != r.end:
-        name, record = part_of(&r), part_of(&r)
+        name = part_of(&r)
+        record = part_of(&r)
         if r.bad or name in tokens.records:
             raise FormatError("the snapshot contains a truncated or duplicate token; use the "
                               "dengine version that wrote it, or a later one")

@@ -71,7 +71,8 @@ cdef int tree_insert(Node **root, Item *item) noexcept nogil:
         found = descend(root[0], item.data, item.key_size, &path)
     if own_path(root, &path) < 0:
         return -1
-    leaf, slot = path.node[path.depth - 1], path.slot[path.depth - 1]
+    leaf = path.node[path.depth - 1]
+    slot = path.slot[path.depth - 1]
     if found:
         item_drop(leaf.item[slot])
         leaf.item[slot] = item
@@ -79,7 +80,8 @@ cdef int tree_insert(Node **root, Item *item) noexcept nogil:
     if leaf.count == FANOUT:
         if split_path(root, &path, item, append) < 0:
             return -1
-        leaf, slot = path.node[path.depth - 1], path.slot[path.depth - 1]
+        leaf = path.node[path.depth - 1]
+        slot = path.slot[path.depth - 1]
     put_entry(leaf, slot, item, NULL)
     return 0
 
@@ -159,7 +161,8 @@ cdef const Item *tree_next(Cursor *at) noexcept nogil:
         level += 1
         at.node[level] = node
         at.slot[level] = 0
-    node, slot = at.node[level], at.slot[level]
+    node = at.node[level]
+    slot = at.slot[level]
     # Items are scattered in memory, so prefetch two ahead.
     __builtin_prefetch(node.item[min(slot + 2, node.count - 1)])
     return node.item[slot]
@@ -199,7 +202,8 @@ cdef const Item *tree_previous(Cursor *at) noexcept nogil:
         level += 1
         at.node[level] = node
         at.slot[level] = node.count - 1
-    node, slot = at.node[level], at.slot[level]
+    node = at.node[level]
+    slot = at.slot[level]
     __builtin_prefetch(node.item[max(slot - 2, 0)])         # see tree_next
     return node.item[slot]
 

@@ -27,7 +27,8 @@ cdef extern from "Python.h":
     int PyGC_Disable()
     int PyGC_Enable()
 
-MAX_READ_KEYS, MAX_READ_BYTES = MAX_SCANNED_KEYS, V3_RESULT_BYTES
+MAX_READ_KEYS = MAX_SCANNED_KEYS
+MAX_READ_BYTES = V3_RESULT_BYTES
 
 cdef enum:
     RESULT_OVERHEAD = 256       # bytes of the Python objects for one result or row, roughly
@@ -64,7 +65,8 @@ cdef class Txn:
         self.before = out.revision = kv.revision
         succeeded = self.holds_all(parts.compares)
         operations = parts.then if succeeded else parts.otherwise
-        failed, found = self.number, self.found         # later stages overwrite both
+        failed = self.number                    # later stages overwrite both
+        found = self.found
         out.number = 0
         scanned = self.scanned
         out.status = self.validate(operations)

@@ -356,7 +356,8 @@ cdef int read_comparison(TxnBuilder builder, object spec) except -1:
         raise RequestError(f"{short_repr(spec)} is not a comparison; use a dict such as "
                            '{"key": "a", "revision": 5}')
     while PyDict_Next(spec, &position, &given_name, &given_value):
-        name, argument = field_name(<object>given_name), <object>given_value
+        name = field_name(<object>given_name)
+        argument = <object>given_value
         if name == "key":
             key_argument = argument
             ranged = False
@@ -401,7 +402,8 @@ cdef object parse_relation(str field, dict expected, uint8_t *relation):
     cdef PyObject *value
     cdef Py_ssize_t position = 0
     if len(expected) == 1 and PyDict_Next(expected, &position, &sign, &value):
-        name, operand = <object>sign, <object>value
+        name = <object>sign
+        operand = <object>value
         if (known := RELATIONS.get(name)) is not None:
             relation[0] = known
             return operand
@@ -418,7 +420,8 @@ cdef int read_operation(TxnBuilder builder, object spec, bint nested) except -1:
                            f"{', '.join(FIELDS)}, "
                            'such as {"get": {"key": "a"}}')
     PyDict_Next(spec, &position, &key, &value)  # much faster than items()
-    name, argument = <object>key, <object>value
+    name = <object>key
+    argument = <object>value
     return read_named(builder, field_name(name), argument, nested)
 
 
@@ -427,7 +430,8 @@ cdef int read_named(TxnBuilder builder, str name, object argument, bint nested) 
     cdef dict d
     if name == "put" and type(argument) is dict and len(<dict>argument) == 2:       # fast path
         d = <dict>argument
-        key, value = d.get("key"), d.get("value")
+        key = d.get("key")
+        value = d.get("value")
         if key is not None and value is not None:
             return set_key(builder, key, value, None, None)
     if name == "get" and type(argument) is dict and len(<dict>argument) == 1:       # likewise

@@ -313,7 +313,8 @@ cdef class Watchers(EvictionListener):
                                              and self.cached_at.offset == at.offset):
             at[0] = self.cached_end
             return self.cached_event
-        edits, changes = {}, []
+        edits = {}
+        changes = []
         e = history.read(at)
         revision = e.revision
         while e != NULL and e.revision == revision:
