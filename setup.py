@@ -15,7 +15,6 @@ in build/c, or in build/c-debug for the debug flavour.
 """
 
 import gc
-import multiprocessing
 import os
 import shlex
 import shutil
@@ -28,18 +27,11 @@ from functools import cache
 from pathlib import Path
 
 from Cython.Build import cythonize
-from Cython.Compiler.Symtab import Scope
 from setuptools import Extension, setup
 from setuptools.command.build import build
 from setuptools.command.build_ext import build_ext
 
 gc.set_threshold(200_000)  # Cython creates little garbage; this saves a fifth of its time
-# Cython searches each .pxd for cython.pymutex every time it is cimported, which takes a sixth of
-# its time. We use none.
-Scope.find_shared_usages_of_type = lambda *_: False
-# With Python 3.14's default start method, each Cython worker would run this file again.
-if hasattr(os, "fork"):
-    multiprocessing.set_start_method("fork", force=True)
 
 LINUX = sys.platform == "linux"
 FLAVOUR = os.environ.get("DENGINE_BUILD", "release")
@@ -293,8 +285,9 @@ class BuildInParallel(build_ext):
                     print(line, file=sys.stderr, flush=True)
 
 
-setup(
-    ext_modules=extensions(),
-    cmdclass={"build": BuildIfPossible, "build_ext": BuildInParallel},
-    options={"build": {"build_base": str(BUILD / "wheel")}},
-)
+if __name__ == "__main__":  # Cython's worker processes may import this file
+    setup(
+        ext_modules=extensions(),
+        cmdclass={"build": BuildIfPossible, "build_ext": BuildInParallel},
+        options={"build": {"build_base": str(BUILD / "wheel")}},
+    )
