@@ -11,6 +11,7 @@ import pytest
 from tests.core.bare_rafts import (
     APPEND,
     GRANTED,
+    HEARTBEAT_MS,
     LEASE_MS,
     MIN_TIMEOUT_MS,
     PRE,
@@ -21,6 +22,7 @@ from tests.core.bare_rafts import (
     only,
     serving,
 )
+from tests.core.clusters import SECOND
 from tests.sim.bare import BareRaft, Msg
 
 
@@ -80,6 +82,25 @@ def test_own_vote_counts_only_once_durable():
     assert raft.role == "candidate", "its own vote is not persisted yet"
     raft.saved()
     assert raft.role == "leader"
+
+
+def test_a_quorum_of_other_votes_waits_for_its_own():
+    raft = BareRaft(log=[1], term=1)
+    raft.campaigns()
+    raft.step(VOTED, 2, 2, flags=PRE | GRANTED)
+    raft.step(VOTED, 2, 2, flags=GRANTED)
+    raft.step(VOTED, 3, 2, flags=GRANTED)
+    assert raft.role == "candidate"
+    raft.saved()
+    assert raft.role == "leader"
+
+
+def test_candidate_with_a_newer_term_may_lack_committed_entries():
+    """As in figure 8 of R: the leader of term 4 committed the entries of term 2, and this node has
+    not received its no-op. The leader of term 3 cannot win, but it may ask."""
+    raft = BareRaft(log=[1, 2, 2], term=4, commit=3)
+    raft.step(VOTE, 2, 5, index=2, index_term=3)
+    assert len(only(raft.saved(), "voted")) == 1
 
 
 def test_votes_from_another_term_do_not_count():
@@ -187,6 +208,28 @@ def test_first_election_needs_every_vote():
     assert raft.role == "candidate"
     raft.step(VOTED, 5, 1, flags=GRANTED)
     assert raft.role == "leader"
+
+
+def test_first_election_backs_off():
+    raft = BareRaft(formed=False)
+    for heartbeats in (1, 2, 4):
+        raft.campaigns()
+        assert heartbeats <= raft.election_in_ms / HEARTBEAT_MS < 2 * heartbeats
+    for _ in range(100):
+        raft.campaigns()
+        assert MIN_TIMEOUT_MS <= raft.election_in_ms < TIMEOUT_MS
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize("seed", range(10))
+def test_new_cluster_forms_with_round_trips_of_four_heartbeats(make, nodes, seed):
+    c = make(nodes, seed=seed, settle=False)
+    c.delay_us = 2 * c.nodes[0].setup.heartbeat_ms * 1000
+    c.start()
+    assert c.run_until(lambda: c.leader() >= 0, 60 * SECOND), c.states()
+    put = c.put(c.leader(), b"k", b"v")
+    assert c.run_until(lambda: put.status >= 0, 10 * SECOND)
+    assert put.status == 0
 
 
 def test_sole_voter_becomes_leader_immediately():

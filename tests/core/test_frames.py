@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import random
 import struct
+from contextlib import suppress
 
 import pytest
 
 from tests.sim.cluster import Cluster
+from tests.sim.disk_tracker import Violation
 from tests.sim.views import build_frame, encode_put, encode_record
 
 (HELLO, VOTE, VOTED, APPEND, HEARD, DURABLE, FORWARD, REFUSED, READ, GRANTED, PING, BYE) = range(
     1, 13
 )
-NAMED = 17
+TIMEOUT_NOW, NAMED = 16, 17
 FLAG_REJECTED = 8
 COMMAND, NOOP = 2, 1
 REGISTER = 16
@@ -172,6 +174,12 @@ def test_append_with_an_impossible_previous_entry(cluster, prev, prev_term):
     refused(cluster, *pair(cluster, "follower"), APPEND, append(prev, prev_term, 0, 0, 1, 0))
 
 
+def test_append_from_a_second_leader_of_the_term(cluster):
+    node, leader = pair(cluster, "follower")
+    [other] = {0, 1, 2} - {node, leader}
+    assert "leads" in refused(cluster, node, other, APPEND, BODIES[APPEND])
+
+
 def test_append_with_too_many_term_changes(cluster):
     node, peer = pair(cluster, "follower")
     state = cluster.states()[node]
@@ -266,3 +274,44 @@ def test_fuzzed_frames_never_stop_a_node(cluster, role):
         frame = build_frame(kind, r.choice((0, 1, 2, 3, 8)), term, bytes(body))
         cluster.receive(node, peer, frame)
         assert cluster.failed(node) is None, (kind, bytes(body))
+
+
+def plausible_frame(r, cluster, node):
+    """Return a well-formed Raft message whose numbers are near those of the receiver."""
+    state = cluster.states()[node]
+
+    def near(number):
+        return max(0, number + r.choice((-3, -1, 0, 0, 0, 1, 2)))
+
+    term, index, index_term = near(state["term"]), near(state["last"]), near(state["term"])
+    round_ = r.randrange(100)
+    kind, body = r.choice(
+        [
+            (VOTE, struct.pack("<QQ", r.choice((0, index)), index_term)),
+            (TIMEOUT_NOW, struct.pack("<QQ", index, index_term)),
+            (VOTED, b""),
+            (HEARD, struct.pack("<QQQ", round_, index, index_term)),
+            (DURABLE, struct.pack("<Q", index)),
+            (READ, struct.pack("<Q", round_)),
+            (APPEND, append(0, 0, 0, index, round_, 0)),
+        ]
+    )
+    return build_frame(kind, r.getrandbits(8) & r.getrandbits(8), term, body)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_false_late_and_duplicated_messages_violate_no_invariant(cluster, seed):
+    """Such messages can elect two leaders, which stops a node with a message of its own."""
+    r = random.Random(seed)
+    sent = []
+    for _ in range(300):
+        node, peer = r.sample(range(3), 2)
+        sent.append((node, peer, plausible_frame(r, cluster, node)))
+        cluster.receive(*sent[-1])
+        cluster.receive(*r.choice(sent))
+        if r.random() < 0.3:
+            with suppress(Violation):  # the simulator notices the lies
+                cluster.run_for(r.choice((100, 10_000, 700_000)))
+        if errors := [str(error) for i in range(3) if (error := cluster.failed(i))]:
+            assert "invariant violated" not in str(errors)
+            break

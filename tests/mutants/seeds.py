@@ -7,6 +7,8 @@ import sys
 
 from tests.sim.run import run
 
+CHECK = re.compile(r"invariant violated: [^;]*|AssertionError\(.*?['\"]\)")
+
 
 def main() -> None:
     steps = 0
@@ -17,8 +19,8 @@ def main() -> None:
             failed = getattr(error, "run", None)
             steps += failed.cluster.steps if failed is not None else 0
             text = f"{type(error).__name__}: {error}"
-            inner = re.search(r"AssertionError\((['\"])(.*?)\1\)", text)  # why a node crashed
-            text = f"AssertionError: {inner[2]}" if inner else text.split("[")[0].split("(")[0]
+            failed_check = CHECK.search(text)  # why a node stopped
+            text = failed_check[0] if failed_check else text.split("[")[0].split("(")[0]
             text = re.sub(r"<[^>]*>|b'[^']*'", "it", text)
             print(json.dumps({"seeds": seed, "steps": steps, "check": re.sub(r"\d+", "N", text)}))
             return

@@ -53,8 +53,6 @@ cdef class Raft:
     # ------------------------------------------------------------------------------- life cycle
     cdef int open(self, const Options *opt, Terms terms, uint64_t term, uint64_t vote,
                   uint64_t commit, uint64_t now_us) except -1:
-        invariant(opt.lease_us <= opt.min_timeout_us,
-                  "the leader lease is within the minimum election timeout")
         self.opt = opt[0]
         self.random = opt.seed | 1
         self.terms = terms
@@ -261,7 +259,7 @@ cdef class Raft:
 
     cdef int become_follower(self, uint64_t term, uint64_t leader, uint64_t now_us) except -1:
         invariant(term >= self.term, "a term never decreases")
-        invariant(term > self.term or 0 in (leader, self.leader) or leader == self.leader,
+        invariant(term > self.term or leader == 0 or self.leader == 0 or leader == self.leader,
                   "a term has at most one leader")
         if term > self.term:
             self.term = term
@@ -553,6 +551,8 @@ cdef class Raft:
         if self.lease_until_us != 0:
             invariant(not self.lease_given_up, "a leader lease that was given up stays invalid")
             invariant(is_voter(&self.config, self.opt.id), "only a voter holds a leader lease")
+            invariant(self.opt.lease_us <= self.opt.min_timeout_us,
+                      "a leader lease is within the minimum election timeout")
         return 0
 
     cdef bint accepts_writes(self, uint64_t now_us) noexcept:
