@@ -3,6 +3,7 @@
 Coordinates which thread runs the node's steps and which ones wait. The core defines the semantics
 and durability of writes.
 """
+cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport SIZE_MAX, uint32_t
 
@@ -233,7 +234,8 @@ cdef class LocalStore(WriteCalls):
             self.raise_failure(call)
         return 0
 
-    cdef bint needs_ticks(self) noexcept:
+    @cython.final
+    cdef inline bint needs_ticks(self) noexcept:
         """Return whether steps must run without calls.
 
         They do while keys can expire, the disk is full, or files or memory are yet to be freed.

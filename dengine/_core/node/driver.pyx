@@ -28,7 +28,7 @@ from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.progress cimport SNAPSHOT
 from dengine._core.raft.raft cimport Raft
 from dengine._core.raft.wire cimport FRAME_ENTRIES, Outbox
-from dengine._core.snapshot.checkpoint cimport track_size
+from dengine._core.snapshot.checkpoint cimport Checkpoint, may_be_due, track_size
 from dengine._core.snapshot.transfer cimport TRANSFER
 from dengine._core.store.command cimport BATCH, encode_jump
 from dengine._core.store.machine_log cimport MAX_BACKLOG_BYTES
@@ -177,15 +177,18 @@ cdef class Driver:
     @cython.final
     cdef inline int after_apply(self, uint64_t now_us) except -1:
         """Disconnect peers that are too old for a new cluster version, and start a due snapshot."""
+        cdef Checkpoint checkpoint = self.core.checkpoint
+        cdef uint64_t applied = self.core.state.applied
         cdef uint64_t written = self.core.log.bytes_written
         if unlikely(self.core.state.cluster_version != self.seen_version):
             self.seen_version = self.core.state.cluster_version
             self.membership.disconnect_outdated()
-        track_size(self.core.checkpoint, live_bytes(self.core), self.core.state.applied, now_us)
-        if unlikely(self.core.checkpoint.due(self.core.state.applied, self.core.log.last, written,
-                                             now_us)
-                    or (is_due(self.core.prealloc.budget, written, now_us)
-                        and self.snapshots.needs_space(now_us))):
+        track_size(checkpoint, live_bytes(self.core), applied, now_us)
+        if unlikely(may_be_due(checkpoint, applied, written)) and checkpoint.due(
+                applied, self.core.log.last, written, now_us):
+            self.snapshots.begin_snapshot()
+        elif unlikely(is_due(self.core.prealloc.budget, written, now_us)) and (
+                self.snapshots.needs_space(now_us)):
             self.snapshots.begin_snapshot()
         return 0
 

@@ -24,9 +24,6 @@ from dengine._core.raft.terms cimport Terms
 
 from dengine.errors import CorruptionError, InvariantError
 
-cdef extern from * nogil:
-    int popcount "__builtin_popcount"(unsigned int)
-
 cdef enum:
     FIRST = 16                  # initial capacity of the growable arrays
     MAX_DOUBLINGS = 3           # of the time that a candidate waits for votes
@@ -681,18 +678,18 @@ cdef class Raft:
 
     cdef int maybe_commit(self, uint64_t now_us) except -1:
         """Commit the highest index that is durable on a quorum, if it is of this term (R 5.4.2)."""
-        cdef uint64_t match[MAX_MEMBERS]
-        cdef uint64_t index
+        cdef bint is_alone = self.config.count == 1
+        cdef uint64_t index = self.durable if is_alone else quorum_index(self)
+        cdef uint64_t term
         cdef int i
-        for i in range(self.config.count):
-            match[i] = self.peers[i].match if self.config.id[i] != self.opt.id else self.durable
-        index = quorum_value(&self.config, match)
-        if index <= self.commit or self.terms.at(index) != self.term:
+        if index <= self.commit:
+            return 0
+        term = self.terms.at(index)
+        if term != self.term:
             return 0
         cdef bint commits_noop = self.commit < self.noop <= index
-        invariant(self.terms.at(index) == self.term,
-                  "a leader counts replicas only of its own term's entries")
-        invariant(is_majority(&self.config, holders(self, index)),
+        invariant(term == self.term, "a leader counts replicas only of its own term's entries")
+        invariant(index <= self.durable if is_alone else is_durable_on_quorum(self, index),
                   "a committed entry is durable on a quorum")
         self.commit = index
         if commits_noop:
@@ -1095,18 +1092,33 @@ cdef class Raft:
         return 0
 
 
+cdef inline uint64_t quorum_index(Raft raft) noexcept:
+    """Return the highest index that is durable on a quorum."""
+    cdef uint64_t match[MAX_MEMBERS]
+    cdef int i
+    for i in range(raft.config.count):
+        match[i] = raft.peers[i].match if raft.config.id[i] != raft.opt.id else raft.durable
+    return quorum_value(&raft.config, match)
+
+
 # --------------------------------------------------------------------------------- for invariants
-cdef bint is_majority(const Config *c, uint32_t slots) noexcept:
-    """Return whether `slots` is a quorum. Deliberately independent of quorum.pyx."""
-    return 2 * popcount(c.voters & slots) > popcount(c.voters) and (
-        c.outgoing == 0 or 2 * popcount(c.outgoing & slots) > popcount(c.outgoing))
-
-
-cdef uint32_t holders(Raft raft, uint64_t index) noexcept:
-    """Return a bit mask of the members known to have persisted entry `index`."""
-    cdef uint32_t slots = 0
+# These count on their own, so that they do not share a mistake with quorum.pyx.
+cdef bint is_durable_on_quorum(Raft raft, uint64_t index) noexcept:
+    cdef uint32_t holders = 0
     cdef int i
     for i in range(raft.config.count):
         if index <= (raft.durable if raft.config.id[i] == raft.opt.id else raft.peers[i].match):
-            slots |= slot_bit(i)
-    return slots
+            holders |= slot_bit(i)
+    return is_majority(&raft.config, holders)
+
+
+cdef inline bint is_majority(const Config *c, uint32_t slots) noexcept:
+    return outnumber(c.voters & slots, c.voters & ~slots) and (
+        c.outgoing == 0 or outnumber(c.outgoing & slots, c.outgoing & ~slots))
+
+
+cdef inline bint outnumber(uint32_t these, uint32_t those) noexcept:
+    while these and those:                      # remove one member from each side
+        these &= these - 1
+        those &= those - 1
+    return these != 0

@@ -89,6 +89,13 @@ cdef inline bint has_shrunk(Checkpoint checkpoint, uint64_t before, uint64_t aft
     return before > 2 * after and before - after > checkpoint.shrink_bytes
 
 
+cdef inline bint may_be_due(Checkpoint checkpoint, uint64_t applied, uint64_t written) noexcept:
+    """A quick test before `due`, for every step. `wait` only raises these thresholds."""
+    return (checkpoint.requested or checkpoint.shrunk_due_us != 0 or checkpoint.needs_second
+            or applied - checkpoint.base.index >= checkpoint.entries
+            or written - checkpoint.written >= checkpoint.bytes)
+
+
 cdef inline void track_size(Checkpoint checkpoint, uint64_t live, uint64_t applied,
                             uint64_t now_us) noexcept:
     """Note the size of the live data. Call after applying entries, and before `due`."""

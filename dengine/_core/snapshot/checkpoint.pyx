@@ -95,9 +95,6 @@ cdef class Checkpoint:
     cdef bint due(self, uint64_t applied, uint64_t last, uint64_t written,
                   uint64_t now_us) noexcept:
         cdef uint64_t grown = written - self.written
-        if not (self.requested or applied - self.base.index >= self.entries or grown >= self.bytes
-                or self.shrunk_due_us or self.needs_second):
-            return False                        # the usual case, since `wait` only lengthens these
         if self.writer is not None or applied == self.base.index or now_us < self.retry_us:
             return False
         if self.requested:
