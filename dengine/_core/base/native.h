@@ -47,6 +47,7 @@ static inline void fence_full(void) { __atomic_thread_fence(__ATOMIC_SEQ_CST); }
 typedef uint64_t __attribute__((may_alias)) any_word;
 
 static inline void copy_release(void *to, const void *from, uint64_t n) {
+#pragma GCC unroll 8
     for (uint64_t i = 0; i < n / sizeof(any_word); i++)
         __atomic_store_n((any_word *)to + i, ((const any_word *)from)[i], __ATOMIC_RELEASE);
 }

@@ -84,7 +84,8 @@ cdef class Driver:
     cdef int tick_if_due(self, uint64_t now_us) except -1
     cdef int take_requests(self, uint64_t now_us) except -1
     cdef bint process_ready(self, uint64_t now_us) except -1
-    cdef int after_apply(self, uint64_t now_us) except -1
+    cdef int on_cluster_version(self) except -1
+    cdef int snapshot_if_due(self, uint64_t now_us) except -1
     cdef bint release_reads(self) except -1
     cdef bint has_deferred_work(self, uint64_t now_us) noexcept
     cdef int serve_peers(self, uint64_t now_us) except -1

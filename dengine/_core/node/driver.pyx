@@ -28,7 +28,7 @@ from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.progress cimport SNAPSHOT
 from dengine._core.raft.raft cimport Raft
 from dengine._core.raft.wire cimport FRAME_ENTRIES, Outbox
-from dengine._core.snapshot.checkpoint cimport Checkpoint, may_be_due, track_size
+from dengine._core.snapshot.checkpoint cimport may_be_due, track_size
 from dengine._core.snapshot.transfer cimport TRANSFER
 from dengine._core.store.command cimport BATCH, encode_jump
 from dengine._core.store.machine_log cimport MAX_BACKLOG_BYTES
@@ -112,7 +112,11 @@ cdef class Driver:
                 self.take_requests(now)         # 3
                 more = self.process_ready(now)  # 4
                 more |= self.apply()            # 5
-                self.after_apply(now)
+                if unlikely(core.state.cluster_version != self.seen_version):
+                    self.on_cluster_version()
+                track_size(core.checkpoint, live_bytes(core), core.state.applied, now)
+                if unlikely(may_need_snapshot(core, now)):
+                    self.snapshot_if_due(now)
                 more |= self.release_reads()    # 6, with deliver_results
                 if core.members.count > 1:
                     self.flush_links()
@@ -174,21 +178,17 @@ cdef class Driver:
         # a follower's acknowledgement. It should not wait for the next step.
         return self.ready(now_us)
 
-    @cython.final
-    cdef inline int after_apply(self, uint64_t now_us) except -1:
-        """Disconnect peers that are too old for a new cluster version, and start a due snapshot."""
-        cdef Checkpoint checkpoint = self.core.checkpoint
-        cdef uint64_t applied = self.core.state.applied
-        cdef uint64_t written = self.core.log.bytes_written
-        if unlikely(self.core.state.cluster_version != self.seen_version):
-            self.seen_version = self.core.state.cluster_version
-            self.membership.disconnect_outdated()
-        track_size(checkpoint, live_bytes(self.core), applied, now_us)
-        if unlikely(may_be_due(checkpoint, applied, written)) and checkpoint.due(
-                applied, self.core.log.last, written, now_us):
-            self.snapshots.begin_snapshot()
-        elif unlikely(is_due(self.core.prealloc.budget, written, now_us)) and (
-                self.snapshots.needs_space(now_us)):
+    cdef int on_cluster_version(self) except -1:
+        """Disconnect the peers that are too old for a new cluster version."""
+        self.seen_version = self.core.state.cluster_version
+        return self.membership.disconnect_outdated()
+
+    cdef int snapshot_if_due(self, uint64_t now_us) except -1:
+        cdef Core core = self.core
+        cdef uint64_t written = core.log.bytes_written
+        if core.checkpoint.due(core.state.applied, core.log.last, written, now_us) or (
+                is_due(core.prealloc.budget, written, now_us)
+                and self.snapshots.needs_space(now_us)):
             self.snapshots.begin_snapshot()
         return 0
 
@@ -351,9 +351,11 @@ cdef class Driver:
     @cython.final
     cdef int count_durable(self, uint64_t now_us) except -1:
         cdef uint64_t index = self.core.log.durable(now_us)
-        if index > self.core.raft.durable:
-            self.core.raft.persisted(0, self.core.raft.terms.at(index), index, now_us)
-        return 0
+        if index <= self.core.raft.durable:
+            return 0
+        if index == self.core.log.last:
+            return self.core.raft.persisted(0, self.core.log.last_term, index, now_us)
+        return self.core.raft.persisted(0, self.core.raft.terms.at(index), index, now_us)
 
     cdef int tick(self, uint64_t now_us) except -1:
         cdef Core core = self.core
@@ -769,6 +771,11 @@ cdef class Driver:
                 break
         count_time(&self.applies, now - began)
         return state.applied < end
+
+
+cdef inline bint may_need_snapshot(Core core, uint64_t now_us) noexcept:
+    return (may_be_due(core.checkpoint, core.state.applied, core.log.bytes_written)
+            or is_due(core.prealloc.budget, core.log.bytes_written, now_us))
 
 
 cdef inline bint is_small_command(const Record *r) noexcept:

@@ -29,4 +29,4 @@ cdef inline uint32_t slot_bit(int slot) noexcept nogil:
 
 
 cdef inline bint has_slot(uint32_t slots, int slot) noexcept nogil:
-    return (slots & slot_bit(slot)) != 0
+    return slots >> slot & 1

@@ -52,6 +52,8 @@ cdef uint64_t half_value(uint32_t half, int count, const uint64_t *value) noexce
     cdef int n = 0, i, j
     if half == 1:                               # fast path for a single-node cluster
         return value[0]
+    if half == 0b111:                           # and for three nodes: the median
+        return max(min(value[0], value[1]), min(max(value[0], value[1]), value[2]))
     for i in range(count):
         if has_slot(half, i):
             j = n

@@ -684,7 +684,7 @@ cdef class Raft:
         cdef int i
         if index <= self.commit:
             return 0
-        term = self.terms.at(index)
+        term = self.term if 0 < self.noop <= index else self.terms.at(index)
         if term != self.term:
             return 0
         cdef bint commits_noop = self.commit < self.noop <= index
@@ -1073,8 +1073,9 @@ cdef class Raft:
         return self.enqueue(m)
 
     cdef int enqueue(self, const Message *m) except -1:
-        self.out = <Message *>grown(self.out, self.out_count + 1, &self.out_capacity,
-                                    sizeof(Message), FIRST)
+        if unlikely(self.out_count == self.out_capacity):
+            self.out = <Message *>grown(self.out, self.out_count + 1, &self.out_capacity,
+                                        sizeof(Message), FIRST)
         self.out[self.out_count] = m[0]
         self.out_count += 1
         return 0

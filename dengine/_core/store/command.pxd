@@ -115,6 +115,8 @@ cdef int command_decode(const char *p, size_t n, Command *out) noexcept nogil
 
 cdef inline uint8_t min_version(const Command *c, size_t n) noexcept nogil:
     """Return the lowest cluster version at which all nodes can apply this command of `n` bytes."""
+    if likely(c.op <= BATCH and n <= V2_MAX_VALUE and not c.keyed):    # the common case
+        return FIRST_VERSION
     if unlikely(c.op == LOCK):
         return LOCK_OP_VERSION
     if unlikely(c.op == TXN or c.op == REVOKE) and c.key_size:
