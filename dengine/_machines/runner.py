@@ -263,7 +263,7 @@ class Runner(MachineSet):
                 self.errors[number] = description
         if self.on_command is not None:
             self.on_command(command if ok or refused else b"")
-        if number in awaited and not key.startswith(b"@"):
+        if number in awaited and b"/" in key:  # internal commands have no version and no result
             self.held.append((number, for_caller(value, ok)))
         if self.count(command):
             self.checkpoint()

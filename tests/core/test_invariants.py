@@ -18,7 +18,6 @@ from tests.sim.bare import BareRaft
 from tests.support.builds import PLANTED, why_not
 
 
-
 def test_the_error_names_the_invariant():
     raft = BareRaft(log=[1], term=1)
     raft.step(APPEND, 2, 1, index=1, index_term=1)

@@ -43,6 +43,15 @@ def test_command_returns_its_result(store: Store) -> None:
     assert store.revision == 0  # commands do not change the revision
 
 
+def test_name_of_a_machine_may_begin_like_an_internal_command(tmp_path: Path) -> None:
+    with dengine.open(tmp_path, machines={"@ledger": Ledger()}) as store:
+        assert store.machine("@ledger").pay_in("ann", 10) == 10
+        with pytest.raises(dengine.Refused):
+            store.machine("@ledger").transfer("ann", "bob", 11)
+    with dengine.open(tmp_path, machines={"@ledger": Ledger()}) as store:
+        assert store.machine("@ledger").balance("ann") == 10
+
+
 def test_failed_command_is_rolled_back(store: Store, caplog: pytest.LogCaptureFixture) -> None:
     ledger = store.machine("ledger")
     ledger.pay_in("ann", 10)

@@ -4,7 +4,7 @@ Runs ordinary commands in sequence, and returns to the runner for anything else.
 """
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport uint8_t, uint64_t
-from libc.string cimport memcpy
+from libc.string cimport memchr, memcpy
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
 from dengine._core.calls.future cimport PendingFuture
@@ -57,6 +57,12 @@ cpdef object settled_number(bytes command):
     return number
 
 
+cdef inline bint is_internal(bytes command) noexcept:
+    """A machine's name may begin with @ too, but the keys of its commands end with /VERSION."""
+    cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(command)
+    return p[1] == c'@' and memchr(p + 1, c'/', p[0]) == NULL
+
+
 def look_ahead(MachineLog log not None, verdicts) -> None:
     """Feed `verdicts` (_machines/verdicts.py) the commands that it has not read yet."""
     cdef uint64_t number = verdicts.read, confirmed = verdicts.confirmed
@@ -67,12 +73,12 @@ def look_ahead(MachineLog log not None, verdicts) -> None:
         number += 1
         settled = settled_number(command)
         confirmed = max(confirmed, number if settled is None else <uint64_t>settled)
-        if command[1] == c'@':
+        if is_internal(command):
             verdicts.read = number
             verdicts.confirmed = confirmed
             verdicts.take(command[1:1 + command[0]], command[header_size(command):])
             confirmed = verdicts.confirmed
-    while confirmed < number and (log.commands[confirmed - log.state_number][1] == c'@'
+    while confirmed < number and (is_internal(log.commands[confirmed - log.state_number])
                                   or confirmed + 1 in verdicts.failed):
         confirmed += 1                          # these need no confirmation
     verdicts.read = number
@@ -140,7 +146,7 @@ cdef class CommandContext:
             except BaseException as error:
                 self.error = error
                 return index, FAILED
-            if results and self.number in results and key[0] != c'@':
+            if results and self.number in results and not is_internal(command):
                 held.append((self.number, (value, True) if type(value) in IMMUTABLE_TYPES
                              else copy(value, True)))
             if on_command is not None:
