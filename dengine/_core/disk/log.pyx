@@ -454,6 +454,8 @@ cdef class Log:
         s = self.segments.segment_of(before.epoch)
         if s == NULL or before.index <= self.synced:    # NULL: it was truncated away
             return 0
+        if before.epoch < self.synced_epoch:    # it was synced before later ones were truncated
+            return 0
         job = flusher.slot()
         job.kind = JOB_SYNC
         job.fd = s.fd
