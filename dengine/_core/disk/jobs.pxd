@@ -57,8 +57,7 @@ ctypedef struct SyncState:
     # errno of a failed write or sync, set with release by any thread, including the driver. No
     # further I/O is attempted once it is set.
     uint64_t failed
-    # The invariant that a job would have violated, or NULL. It is set before `failed`, which is
-    # then ENOTRECOVERABLE.
+    # After a violated invariant, `failed` is ENOTRECOVERABLE. If a job found it, this is its text.
     const char *violated
     # errno of an overwrite that ran out of space (on a copy-on-write file system). That write and
     # all later ones must be redone after the driver resets this to 0, which it only does while no

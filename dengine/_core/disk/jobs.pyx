@@ -362,7 +362,7 @@ cdef void run(Job *job, const Io *io) noexcept nogil:
     if m != NULL and job.error and load_acquire(&m.stuck) == 0:
         if load_acquire(&m.failed) == 0:
             fail(m, io, job.error)
-        if m.violated == NULL:
+        if job.error != ENOTRECOVERABLE:        # a violated invariant has lost no data
             persist_failure(m.hard, io)
     if m != NULL and job.error and not (load_acquire(&m.failed) or load_acquire(&m.stuck)):
         job.error = violated(m, "a failed write or sync stops all later ones")

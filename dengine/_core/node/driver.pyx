@@ -15,7 +15,7 @@ from dengine._core.base.interfaces cimport (DISK_FIRST, JOB_META, JOB_READ, JOB_
 from dengine._core.base.invariant cimport invariant
 from dengine._core.base.stopwatch cimport start_stopwatch, stop_stopwatch
 from dengine._core.disk.budget cimport is_due
-from dengine._core.disk.jobs cimport fail, load_acquire
+from dengine._core.disk.jobs cimport ENOTRECOVERABLE, fail, load_acquire, store_release
 from dengine._core.disk.preallocation cimport FULL_RETRY_US, is_shortage
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, Record,
                                         records_check)
@@ -450,6 +450,8 @@ cdef class Driver:
             return 0
         core.failed = STOPPING                  # set first: the code below may release the GIL
         hold_readers(core.table)
+        if isinstance(error, InvariantError) and load_acquire(&core.log.sync_state.failed) == 0:
+            store_release(&core.log.sync_state.failed, ENOTRECOVERABLE)     # drop queued writes
         if isinstance(error, MemoryError) and not isinstance(error, Error):
             error = out_of_memory()
             error.__cause__ = cause
