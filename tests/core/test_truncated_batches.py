@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import random
 
 import pytest
@@ -53,8 +54,10 @@ def test_a_segment_is_not_synced_again_after_a_later_one(stage):
     assert c.items(1) == c.items(c.leader())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(10))
 def test_random_batches_violate_no_invariant(stage, seed):
+    gc.collect()  # the simulated disks of the last seed
     r = random.Random(seed)
     strategy = r.choice((DISK_FIRST, MEM_FIRST, MEM_FIRST))
     c = stage(NODES, strategy=strategy, segment_bytes=r.choice((64, 1024, 65536)) << 10)
