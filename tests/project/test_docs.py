@@ -116,6 +116,8 @@ def test_names_in_the_internals_exist_in_the_code(name: str) -> None:
     """Catch files and functions that were renamed without updating the page."""
     text = (DOCS / "internals" / f"{name}.md").read_text()
     sources = [p for p in (ROOT / "dengine").rglob("*") if p.suffix in (".py", ".pyx", ".pxd")]
+    # The recipes also name tables in the tests and tools.
+    sources += [ROOT / path for path in re.findall(r"`((?:tests|tools)/[\w/]+\.py)`", text)]
     words = set(re.findall(r"\w+", " ".join(p.read_text() for p in sources)))
     words |= {p.name for p in sources} | {p.stem for p in sources}
     mentioned = set(re.findall(r"`([A-Za-z_.]+)(?:\([^`]*\))?`", text))

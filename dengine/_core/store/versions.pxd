@@ -1,5 +1,5 @@
 # The cluster version that introduced each feature. ReplicatedState has the current version, and
-# docs/upgrading.md the releases. For a new version, see "Adding a command" in architecture.md.
+# docs/upgrading.md the releases. See "Adding a cluster version" in architecture.md.
 #
 # Below a feature's version, a node must behave exactly as older releases do: they apply the same
 # log, and may take over its files.
