@@ -95,12 +95,18 @@ class Backend:
         self.url = url
 
     @property
-    def store(self) -> Store | Client:
+    def store(self) -> Any:
         """The store or client. Do not keep it, as it changes if its directory is removed."""
         connection = connection_to(self.url)
         if ref(self) is not connection.recent_user:
             connection.join(self)
         return connection.store()
+
+    @property
+    def _current_store(self) -> Store | Client:
+        """`store` with its type. That one is `Any`, as only its caller knows which class it has."""
+        store: Store | Client = self.store
+        return store
 
     @property
     def _latest(self) -> Store | Client | Linearizable:

@@ -82,7 +82,7 @@ class CacheBackend(Backend):
             return method(cache, *arguments)
         except (StorageError, ClosedError):
             connection_to(self.url).reopen_if_removed()
-            if self.store is cache._store:
+            if self._current_store is cache._store:
                 raise
         cache = self._cache = self._new_cache()
         return method(cache, *arguments)

@@ -112,7 +112,7 @@ class DengineJobStore(Backend, BaseJobStore):
         self._candidate = candidate
         try:
             while scheduler.running:
-                new_lock = partial(Candidacy, self.store, self._election, ttl, scheduler)
+                new_lock = partial(Candidacy, self._current_store, self._election, ttl, scheduler)
                 try:
                     with suppress(SchedulerNotRunningError):
                         lead(new_lock, run)
@@ -147,7 +147,7 @@ class DengineJobStore(Backend, BaseJobStore):
 
     def _follow_changes(self, scheduler: BaseScheduler, lock: Lock) -> None:
         try:
-            with self.store.watch(prefix=self._due, timeout=CHECK_S) as watch:
+            with self._current_store.watch(prefix=self._due, timeout=CHECK_S) as watch:
                 scheduler.resume()
                 scheduler.wakeup()
                 while scheduler.running and not lock.lost:
@@ -292,7 +292,7 @@ class DengineJobStore(Backend, BaseJobStore):
                 t[self._jobs + id] = when + pickle.dumps(job.__getstate__(), self.pickle_protocol)
             return True
 
-        return self.store.transact(change)
+        return self._current_store.transact(change)
 
     def _due_key(self, id: bytes, data: bytes) -> bytes:
         return self._due + run_time_in(data) + id

@@ -68,7 +68,7 @@ class DengineCache(CacheBackend, BaseCache):
 
     def _new_cache(self) -> FrameworkCache:
         return FrameworkCache(
-            self.store,
+            self._current_store,
             "cachelib/",
             self.key_prefix,
             max_bytes=self._max_bytes,

@@ -73,7 +73,11 @@ class DengineCache(CacheBackend, BaseCache):
 
     def _new_cache(self) -> FrameworkCache:
         return FrameworkCache(
-            self.store, "django/", str(self.key_prefix), codec=PICKLE, max_bytes=self._max_bytes
+            self._current_store,
+            "django/",
+            str(self.key_prefix),
+            codec=PICKLE,
+            max_bytes=self._max_bytes,
         )
 
     def _call_or(self, fallback: Any, method: Callable[..., T], *arguments: object) -> T:

@@ -147,9 +147,9 @@ class DengineStorage(Backend, BaseStorage):
             {"put": {"key": self._queue + id, "value": b""}},
         ]
         if (move := _move.get()) is None:
-            self.store.txn([], then)
+            self._current_store.txn([], then)
         else:
-            self.store.txn(move.compare, [*move.then, *then])
+            self._current_store.txn(move.compare, [*move.then, *then])
 
     def dequeue(self) -> bytes | None:
         data, _ = self._pop(self._queue, self._tasks)
@@ -162,7 +162,7 @@ class DengineStorage(Backend, BaseStorage):
             id = key[-ID_BYTES:]
             data = self._latest.get(self._tasks + id)
             deletes = [{"delete": {"key": prefix + id}} for prefix in prefixes]
-            outcome = self.store.txn([{"key": key, "exists": True}], deletes)
+            outcome = self._current_store.txn([{"key": key, "exists": True}], deletes)
             if outcome.succeeded and data is not None:
                 return data, key
         return None, None
@@ -199,7 +199,9 @@ class DengineStorage(Backend, BaseStorage):
         ):
             with (
                 ignoring_watch_timeout(CompactedError),
-                self.store.watch(prefix=self._queue, since=page.revision, timeout=left) as watch,
+                self._current_store.watch(
+                    prefix=self._queue, since=page.revision, timeout=left
+                ) as watch,
             ):
                 next(watch, None)
         return [key for key, _ in page.items]
@@ -212,7 +214,7 @@ class DengineStorage(Backend, BaseStorage):
         lease = self._consumer.lease_id()
         attempt = os.urandom(8)
         claimed = b"%b%b/" % (self._claimed, lease)
-        outcome = self.store.txn(
+        outcome = self._current_store.txn(
             [{"key": self._consumers + lease, "exists": True}],
             [
                 {
@@ -262,7 +264,7 @@ class DengineStorage(Backend, BaseStorage):
         id = receipt[-ID_BYTES:]
         self._unrecorded.discard(receipt)
         try:
-            with self.store.batch() as batch:
+            with self._current_store.batch() as batch:
                 for key in (receipt, self._queue + id, self._tasks + id):
                     del batch[key]
         except Error:
@@ -281,7 +283,7 @@ class DengineStorage(Backend, BaseStorage):
             if self._latest.get(consumer) is not None:
                 continue
             for key in list(self._latest.keys(claims)):
-                self.store.txn(
+                self._current_store.txn(
                     [{"key": key, "exists": True}, {"key": consumer, "exists": False}],
                     [
                         {"delete": {"key": key}},
@@ -294,7 +296,7 @@ class DengineStorage(Backend, BaseStorage):
         if time.monotonic() < self._sweep_at:
             return
         self._sweep_at = time.monotonic() + SWEEP_INTERVAL_S
-        counts = self.store.txn(
+        counts = self._current_store.txn(
             (),
             [{"count": {"prefix": prefix}} for prefix in (self._tasks, self._queue, self._claimed)],
         ).results
@@ -306,7 +308,7 @@ class DengineStorage(Backend, BaseStorage):
             for prefix in (self._queue, self._claimed):  # in the order in which tasks move
                 ids.difference_update(key[-ID_BYTES:] for key in self._latest.keys(prefix))
             for id in ids:
-                self.store.txn(
+                self._current_store.txn(
                     [{"key": self._tasks + id, "exists": True}],
                     [{"put": {"key": self._queue + id, "value": b""}}],
                 )
@@ -321,11 +323,11 @@ class DengineStorage(Backend, BaseStorage):
 
     def flush_queue(self) -> None:
         for prefix in (self._queue, self._claimed, self._tasks):
-            self.store.delete_range(prefix)
+            self._current_store.delete_range(prefix)
 
     # ---------------------------------------------------------------------------------- schedule
     def add_to_schedule(self, data: bytes, ts: datetime) -> None:
-        self.store.put(self._schedule + due(ts) + self._unique(), data)
+        self._current_store.put(self._schedule + due(ts) + self._unique(), data)
 
     def due_items(self, ts: datetime) -> list[tuple[bytes, bytes]]:
         """Return the keys and messages of the due tasks, leaving them in the schedule."""
@@ -336,7 +338,7 @@ class DengineStorage(Backend, BaseStorage):
         end = self._schedule + due(ts) + b"~"
         try:
             while items := self._latest.scan(self._schedule, end=end, limit=SCHEDULE_BATCH).items:
-                if self.store.txn(
+                if self._current_store.txn(
                     [{"key": key, "exists": True} for key, _ in items],
                     [{"delete": {"key": key}} for key, _ in items],
                 ).succeeded:
@@ -353,18 +355,18 @@ class DengineStorage(Backend, BaseStorage):
         return list(self._latest.values(self._schedule, limit=limit or None))
 
     def flush_schedule(self) -> None:
-        self.store.delete_range(self._schedule)
+        self._current_store.delete_range(self._schedule)
 
     # ----------------------------------------------------------------------------------- results
     def put_data(self, key: Key, value: bytes, is_result: bool = False) -> None:
-        self.store.put(self._data + as_bytes(key), FOREVER + as_bytes(value))
+        self._current_store.put(self._data + as_bytes(key), FOREVER + as_bytes(value))
 
     def put_if_empty(self, key: Key, value: bytes, ttl: float | None = None) -> bool:
         name = self._data + as_bytes(key)
         while (entry := self._latest.entry(name)) is None or unpack(entry.value) is EmptyData:
             deadline = FOREVER if ttl is None else DEADLINE.pack(time.time() + ttl)
             with suppress(ConflictError):
-                self.store.put(
+                self._current_store.put(
                     name,
                     deadline + as_bytes(value),
                     ttl=ttl,
@@ -380,7 +382,7 @@ class DengineStorage(Backend, BaseStorage):
         names = list(keys)
         values = []
         for start in range(0, len(names), MAX_KEYS):
-            values += self.store.get_many(
+            values += self._current_store.get_many(
                 [self._data + as_bytes(key) for key in names[start : start + MAX_KEYS]]
             )
         return {
@@ -395,7 +397,7 @@ class DengineStorage(Backend, BaseStorage):
             self._latest.get(name) is not None and (entry := self._latest.entry(name)) is not None
         ):
             with suppress(ConflictError):
-                self.store.delete(name, if_revision=entry.mod_revision)
+                self._current_store.delete(name, if_revision=entry.mod_revision)
                 return unpack(entry.value)
         return EmptyData
 
@@ -411,7 +413,9 @@ class DengineStorage(Backend, BaseStorage):
                 return False
             with (
                 ignoring_watch_timeout(CompactedError),
-                self.store.watch(self._data + as_bytes(key), timeout=min(left, 60)) as watch,
+                self._current_store.watch(
+                    self._data + as_bytes(key), timeout=min(left, 60)
+                ) as watch,
             ):
                 if not self.has_data_for_key(key):  # it may have arrived before the watch began
                     next(watch, None)
@@ -428,17 +432,17 @@ class DengineStorage(Backend, BaseStorage):
         }
 
     def flush_results(self) -> None:
-        self.store.delete_range(self._data)
+        self._current_store.delete_range(self._data)
 
     # ---------------------------------------------------------------------------------- counters
     def incr(self, key: Key, amount: int = 1) -> int:
-        return self.store.add(self._counters + as_bytes(key), amount)
+        return self._current_store.add(self._counters + as_bytes(key), amount)
 
     def delete_counter(self, key: Key) -> None:
-        self.store.delete(self._counters + as_bytes(key))
+        self._current_store.delete(self._counters + as_bytes(key))
 
     def flush_counters(self) -> None:
-        self.store.delete_range(self._counters)
+        self._current_store.delete_range(self._counters)
 
     # ------------------------------------------------------------------------------------ chords
     def join_chord(
@@ -473,7 +477,7 @@ class DengineStorage(Backend, BaseStorage):
                 )
             if self._latest.get(own) is not None:  # an earlier run has recorded it
                 break
-            outcome = self.store.txn(
+            outcome = self._current_store.txn(
                 [{"key": each, "exists": False} for each in (own, key, ended)],
                 [
                     {"put": {"key": own, "value": FOREVER + result}},
@@ -486,7 +490,7 @@ class DengineStorage(Backend, BaseStorage):
 
     def _delete_chord_results(self, id: str) -> None:
         """Delete the results of a chord that has too many for the transaction which ends it."""
-        self.store.delete_range(self._data + f"chord:{id}:".encode())
+        self._current_store.delete_range(self._data + f"chord:{id}:".encode())
 
 
 class DengineHuey(Huey):
@@ -586,7 +590,7 @@ class Consumer:
         with self._lock:
             if self._lease is None or self._lease.lost:
                 self.release()
-                store = self._storage.store
+                store = self._storage._current_store
                 self._lease = lease = store.lease(self._storage.claim_ttl).__enter__()
                 try:
                     store.put(b"%b%x" % (self._storage._consumers, lease.id), "", lease=lease)

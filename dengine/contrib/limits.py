@@ -67,24 +67,24 @@ class DengineStorage(
 
     def check(self) -> bool:
         try:
-            self.store.entry(self.prefix)
+            self._current_store.entry(self.prefix)
         except Error:
             return False
         return True
 
     def reset(self) -> int:
         count = sum(
-            self.store.delete_range(f"{self.prefix}{kind}/")
+            self._current_store.delete_range(f"{self.prefix}{kind}/")
             for kind in ("fixed", "moving", "sliding")
         )
-        self.store.delete_range(self.prefix)
+        self._current_store.delete_range(self.prefix)
         return count
 
     def clear(self, key: str) -> None:
-        self.store.txn(
+        self._current_store.txn(
             (), [{"delete": {"key": self._key(kind, key)}} for kind in ("fixed", "until", "moving")]
         )
-        self.store.delete_range(self._key("hits", key))
+        self._current_store.delete_range(self._key("hits", key))
 
     # ------------------------------------------------------------------------------ fixed window
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
@@ -93,7 +93,7 @@ class DengineStorage(
         now = time()
         ttl = expiry + SPARE_S
         amount = whole(amount)
-        outcome = self.store.txn(
+        outcome = self._current_store.txn(
             [{"key": until, "value": {">": stamp(now)}}],
             [{"add": {"key": count, "n": amount, "ttl": ttl}}],
             [
@@ -140,7 +140,7 @@ class DengineStorage(
             last, total = (head or b"0 0").split()
             at = stamp(max(time(), float(last)))  # keeps the hits in order if clocks differ
             hit = f"{self._key('hits', key)}/{at}/{int(total):020}"
-            if self.store.txn(
+            if self._current_store.txn(
                 [unchanged(name, head)],
                 [
                     {"put": {"key": name, "value": f"{at} {int(total) + amount}", "ttl": ttl}},
@@ -177,7 +177,7 @@ class DengineStorage(
             if floor(previous * left / expiry) + count > limit:
                 return False
             put = {"key": name, "value": str(count), "ttl": left + expiry + SPARE_S}
-            if self.store.txn([unchanged(name, value)], [{"put": put}]).succeeded:
+            if self._current_store.txn([unchanged(name, value)], [{"put": put}]).succeeded:
                 return True
             conflicts += 1
             sleep(backoff(monotonic() - started, conflicts))
@@ -187,7 +187,7 @@ class DengineStorage(
         return previous, left if previous else 0.0, int(value or 0), left + expiry
 
     def clear_sliding_window(self, key: str, expiry: int) -> None:
-        self.store.delete_range(self._key("sliding", key))
+        self._current_store.delete_range(self._key("sliding", key))
 
 
 def whole(cost: float) -> int:

@@ -69,12 +69,10 @@ if TYPE_CHECKING:
 class View(Generic[T]):
     """A prefix and a type on top of a store or client."""
 
-    def __init__(
-        self, store: StoreLike | AsyncStoreLike, prefix: str, kind: object, codec: CodecName
-    ) -> None:
+    def __init__(self, store: Any, prefix: str, kind: object, codec: CodecName) -> None:
         if not isinstance(prefix, str):
             raise TypeError(f"the prefix must be a str, not {type(prefix).__name__}")
-        self._store = store
+        self._store: StoreLike | AsyncStoreLike = store  # or a program's wrapper around one
         self._prefix = prefix
         self._kind = kind
         self._codec_name = codec
@@ -357,9 +355,9 @@ async def fill_up(
 class TransactionView(Generic[T]):
     """A view on top of a transaction."""
 
-    def __init__(self, view: View[T], transaction: Transaction | AsyncTransaction) -> None:
+    def __init__(self, view: View[T], transaction: Any) -> None:
         self._view = view
-        self._transaction = transaction
+        self._transaction: Transaction | AsyncTransaction = transaction
 
     async def _rows(
         self, prefix: str, start: str, end: str | None, limit: int | None

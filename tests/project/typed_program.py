@@ -9,12 +9,15 @@ import sys
 from collections.abc import Iterator
 from decimal import Decimal
 from pathlib import Path
-from typing import assert_type
+from typing import TYPE_CHECKING, Any, assert_type
 
 import dengine
 from dengine import Engine, Entry, Leadership, Page, Store, errors
 from dengine.client import Client
 from dengine.config import Config, load, single
+
+if TYPE_CHECKING:
+    from dengine.contrib.cachelib import DengineCache
 
 
 def with_a_store(directory: Path) -> None:
@@ -166,6 +169,17 @@ async def with_machines(
     await engine.machine("till", Till).take()  # type: ignore[call-overload]
     objects: shelve.Shelf[set[int]] = shelve.Shelf(store)
     objects.close()
+
+
+def with_a_backend(backend: "DengineCache") -> Store:
+    assert_type(backend.store, Any)
+    store: Store = backend.store
+    return store
+
+
+def with_wrappers(store: object, transaction: object) -> None:
+    view: dengine.Typed[int] = dengine.Typed(store, "numbers/", int, "json")
+    assert_type(dengine.TypedTransaction(view, transaction)["one"], int)
 
 
 def from_a_file(path: Path) -> Engine:
