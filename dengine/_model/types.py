@@ -17,7 +17,11 @@ T_co = TypeVar("T_co", covariant=True)
 
 
 def public(cls: C) -> C:
-    """Make an exported class appear as `dengine.Name` in reprs, tracebacks and pickles."""
+    """Make an exported class appear as `dengine.Name` in reprs, tracebacks and pickles.
+
+    `get_type_hints` then looks up the annotations of the class in `dengine`, and `memoize` hashes
+    them, with those of its bases. So declare private fields under `if TYPE_CHECKING`.
+    """
     cls.__module__ = "dengine"
     return cls
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 from dengine._recipes.backend._async import AsyncBackend
 from dengine._recipes.lease_state import (
@@ -30,7 +30,8 @@ L = TypeVar("L", bound="AsyncLeaseRequests")
 class AsyncLeaseRequests(BaseLease):
     """The requests that the holder of a lease makes."""
 
-    _backend: AsyncBackend
+    if TYPE_CHECKING:  # see `public`
+        _backend: AsyncBackend
 
     async def keys(self) -> list[bytes]:
         """Return the keys that are attached to the lease."""

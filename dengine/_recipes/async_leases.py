@@ -8,7 +8,7 @@ import os
 from abc import abstractmethod
 from collections.abc import Coroutine
 from types import TracebackType
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from dengine._model.arguments import Duration
 from dengine._model.types import public
@@ -50,7 +50,8 @@ class AsyncLease(AsyncLeaseRequests):
     renewed in time, the block is cancelled and LeaseLostError is raised instead of CancelledError.
     """
 
-    _backend: AsyncLeaseBackend
+    if TYPE_CHECKING:  # see `public`
+        _backend: AsyncLeaseBackend
 
     def __init__(self, backend: AsyncLeaseBackend, ttl: Duration, timeout: float | None) -> None:
         super().__init__(ttl, timeout)

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import TYPE_CHECKING, Self, TypeVar
 
 from dengine._model.arguments import Duration
 from dengine._model.interrupts import ignoring_watch_timeout
@@ -40,9 +40,11 @@ class AsyncLock(BaseLock[asyncio.Event]):
     is raised instead of CancelledError.
     """
 
+    if TYPE_CHECKING:  # see `public`
+        _backend: AsyncLeaseBackend
+        _lease: AsyncLease
+
     _statement = "async with"
-    _backend: AsyncLeaseBackend
-    _lease: AsyncLease
 
     def __init__(
         self, backend: AsyncLeaseBackend, name: Bytes, ttl: Duration, timeout: float | None

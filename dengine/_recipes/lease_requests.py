@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 from dengine._recipes.backend._sync import Backend
 from dengine._recipes.lease_state import (
@@ -26,7 +26,8 @@ L = TypeVar("L", bound="LeaseRequests")
 class LeaseRequests(BaseLease):
     """The requests that the holder of a lease makes."""
 
-    _backend: Backend
+    if TYPE_CHECKING:  # see `public`
+        _backend: Backend
 
     def keys(self) -> list[bytes]:
         """Return the keys that are attached to the lease."""

@@ -10,7 +10,7 @@ import weakref
 from abc import abstractmethod
 from collections.abc import Callable
 from types import MethodType, TracebackType
-from typing import Protocol, Self
+from typing import TYPE_CHECKING, Protocol, Self
 
 from dengine._model.arguments import Duration
 from dengine._model.types import public
@@ -84,8 +84,11 @@ class Lease(LeaseRequests):
     including leaving the block.
     """
 
-    _backend: LeaseBackend
-    _next_block: Block | None = None
+    if TYPE_CHECKING:  # see `public`
+        _backend: LeaseBackend
+        _next_block: Block | None
+
+    _next_block = None
 
     def __init__(self, backend: LeaseBackend, ttl: Duration, timeout: float | None) -> None:
         super().__init__(ttl, timeout)

@@ -446,10 +446,13 @@ class Lock(BaseLock[threading.Event]):
     writes with `fence=lock` and leaving the block raise LeaseLostError.
     """
 
+    if TYPE_CHECKING:  # see `public`
+        _backend: LeaseBackend
+        _lease: Lease
+        _next_block: Block | None
+
     _statement = "with"
-    _backend: LeaseBackend
-    _lease: Lease
-    _next_block: Block | None = None
+    _next_block = None
 
     def __init__(
         self, backend: LeaseBackend, name: Bytes, ttl: Duration, timeout: float | None

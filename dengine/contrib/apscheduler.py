@@ -76,7 +76,7 @@ class DengineJobStore(Backend, BaseJobStore):
         self._unreadable: set[bytes] = set()
         self._unrecorded: dict[bytes, datetime | None] = {}
 
-    def start(self, scheduler: BaseScheduler, alias: str) -> None:
+    def start(self, scheduler: Any, alias: str) -> None:  # BaseScheduler is slow to import
         super().start(scheduler, alias)
         self._process = os.getpid()  # after a fork by uWSGI, threads still seem to be alive
         monkey = sys.modules.get("gevent.monkey")

@@ -32,7 +32,7 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
-from huey.api import Huey
+from huey.api import Huey, Task
 from huey.constants import EmptyData
 from huey.exceptions import ConfigurationError
 from huey.storage import BaseStorage
@@ -55,7 +55,6 @@ from dengine.errors import (
 )
 
 if TYPE_CHECKING:
-    from huey.api import Task
     from huey.utils import ChordConfig
 
 if not hasattr(BaseStorage, "reserve"):

@@ -133,11 +133,11 @@ class View(Generic[T]):
 class TypedBase(View[T], MutableMapping[str, T]):
     """The operators and iterators of Typed."""
 
-    _store: StoreLike
-    _get: Callable[[str], bytes | None]
+    if TYPE_CHECKING:  # see `public`
+        _store: StoreLike
+        _get: Callable[[str], bytes | None]
 
-    if TYPE_CHECKING:  # supplied by Typed
-
+        # Typed supplies these.
         def count(self) -> int: ...
         def delete(self, key: str) -> bool: ...
         def put(self, key: str, value: T) -> int: ...
@@ -271,8 +271,9 @@ class ConvertedItems(Converted[Pair, tuple[str, T]]):
 class AsyncTypedBase(View[T]):
     """The iterators of AsyncTyped."""
 
-    _store: AsyncStoreLike
-    _get: Callable[[str], Awaitable[bytes | None]]
+    if TYPE_CHECKING:  # see `public`
+        _store: AsyncStoreLike
+        _get: Callable[[str], Awaitable[bytes | None]]
 
     def _convert_keys(self, read: AsyncReader[bytes], limit: int | None) -> AsyncRangeIterator[str]:
         return AsyncConverted(self._name, read, limit)
@@ -378,10 +379,10 @@ class TransactionView(Generic[T]):
 class TransactionBase(TransactionView[T]):
     """The operators and ranges of TypedTransaction."""
 
-    _transaction: Transaction
+    if TYPE_CHECKING:  # see `public`
+        _transaction: Transaction
 
-    if TYPE_CHECKING:  # supplied by TypedTransaction
-
+        # TypedTransaction supplies this.
         def get(self, key: str, default: T) -> T: ...
 
     def items(
@@ -402,7 +403,8 @@ class TransactionBase(TransactionView[T]):
 class AsyncTransactionBase(TransactionView[T]):
     """The ranges of AsyncTypedTransaction."""
 
-    _transaction: AsyncTransaction
+    if TYPE_CHECKING:  # see `public`
+        _transaction: AsyncTransaction
 
     async def items(
         self, prefix: str = "", start: str = "", *, end: str | None = None, limit: int | None = None
