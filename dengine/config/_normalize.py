@@ -8,15 +8,23 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import Iterator
+from typing import get_args
 
 import msgspec
 
-from dengine.config._schema import FIELDS, KEYS, Batch, BatchPolicy, Member
+from dengine.config._schema import FIELDS, KEYS, Batch, BatchPolicy, Member, Mmap, Policy, Strategy
 
+# The words that a whole setting may be.
+CHOICES = {word.lower(): word for field in FIELDS.values() for word in field.choices}
+# Those that are corrected inside a table or an array. Such a table may also hold a user's names, as
+# `machines` does, so a word that is added here renames them.
 WORDS = {
     word.lower(): word
     for word in (
-        *(choice for field in FIELDS.values() for choice in field.choices),
+        *get_args(Strategy),
+        *get_args(Policy),
+        *get_args(Mmap),
+        "Immediate",
         *(name for s in (Member, BatchPolicy, Batch) for name in s.__struct_encode_fields__),
     )
 }
@@ -46,7 +54,7 @@ def _is_valid(value: object, key: str) -> bool:
 def _interpretations(value: object) -> Iterator[object]:
     """Yield the possible meanings of a value, most literal first."""
     yield value
-    yield _normalize_case(value)
+    yield _normalize_setting(value)
     if isinstance(value, str):
         yield value.strip()
         yield {"true": True, "false": False}.get(value.strip().lower(), value)
@@ -54,7 +62,14 @@ def _interpretations(value: object) -> Iterator[object]:
 
         for read in (toml_value, json.loads):
             with contextlib.suppress(ValueError, RecursionError):
-                yield _normalize_case(read(value.strip()))
+                yield _normalize_setting(read(value.strip()))
+
+
+def _normalize_setting(value: object) -> object:
+    """Correct the case of a choice, or of the words in a table or an array."""
+    if isinstance(value, str) and (choice := CHOICES.get(value.strip().lower())):
+        return choice
+    return _normalize_case(value)
 
 
 def _normalize_case(value: object) -> object:

@@ -153,6 +153,12 @@ def test_every_choice_is_case_insensitive():
     assert config.loads(FILE + "[log]\nmmap = 'NEVER'", "n1.toml").log.mmap == "Never"
 
 
+@pytest.mark.parametrize("name", ["required", "OPTIONAL"])
+def test_a_machine_may_be_named_like_a_choice(name):
+    environ = {"DENGINE__MACHINES": f'{{"{name}": "mm:C"}}'}
+    assert config.loads(FILE, "n1.toml", {}, environ).machines == {name: "mm:C"}
+
+
 def test_variations_in_environment_values_are_accepted(caplog):
     members = '[{"id": 1, "address": "127.0.0.1:9081"}, {"id": 2, "address": "127.0.0.1:9082"}]'
     environ = {
