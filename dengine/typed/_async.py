@@ -78,15 +78,17 @@ class AsyncTyped(AsyncTypedBase[T]):
         fence: Fence | None = None,
     ) -> int:
         """Set a key and return the revision of the write. See `AsyncDatabase.put`."""
-        return await self._store.put(*self._encode(key, value), ttl=ttl, lease=lease, fence=fence)
+        return int(
+            await self._store.put(*self._encode(key, value), ttl=ttl, lease=lease, fence=fence)
+        )
 
     async def delete(self, key: str, *, fence: Fence | None = None) -> bool:
         """Delete a key and return whether it existed."""
-        return await self._store.delete(self._key(key), fence=fence)
+        return bool(await self._store.delete(self._key(key), fence=fence))
 
     async def touch(self, key: str, ttl: Duration | None) -> bool:
         """Replace the key's TTL, and return whether the key exists."""
-        return await self._store.touch(self._key(key), ttl)
+        return bool(await self._store.touch(self._key(key), ttl))
 
     async def modify(
         self,
@@ -200,7 +202,7 @@ class AsyncTyped(AsyncTypedBase[T]):
 
     async def count(self, prefix: str = "", start: str = "", *, end: str | None = None) -> int:
         """Return the number of keys in a range, including any keys of locks."""
-        return await self._store.count(**self._range(prefix, start, end))
+        return int(await self._store.count(**self._range(prefix, start, end)))
 
     def watch(
         self,
@@ -212,10 +214,10 @@ class AsyncTyped(AsyncTypedBase[T]):
     ) -> AsyncTypedWatch[T]:
         """Watch a key, a prefix or the whole view. See `AsyncDatabase.watch`."""
         if key is None:
-            prefix = self._key(prefix or "")
-        else:
-            key = self._key(key)  # the store rejects it together with a prefix
-        watch = self._store.watch(key=key, prefix=prefix, since=since, timeout=timeout)
+            watch = self._store.watch(prefix=self._key(prefix or ""), since=since, timeout=timeout)
+        else:  # the store rejects a key together with a prefix
+            key = self._key(key)
+            watch = self._store.watch(key=key, prefix=prefix, since=since, timeout=timeout)
         return AsyncTypedWatch(self, watch)
 
     @overload

@@ -78,15 +78,15 @@ class Typed(TypedBase[T]):
         fence: Fence | None = None,
     ) -> int:
         """Set a key and return the revision of the write. See `Database.put`."""
-        return self._store.put(*self._encode(key, value), ttl=ttl, lease=lease, fence=fence)
+        return int(self._store.put(*self._encode(key, value), ttl=ttl, lease=lease, fence=fence))
 
     def delete(self, key: str, *, fence: Fence | None = None) -> bool:
         """Delete a key and return whether it existed."""
-        return self._store.delete(self._key(key), fence=fence)
+        return bool(self._store.delete(self._key(key), fence=fence))
 
     def touch(self, key: str, ttl: Duration | None) -> bool:
         """Replace the key's TTL, and return whether the key exists."""
-        return self._store.touch(self._key(key), ttl)
+        return bool(self._store.touch(self._key(key), ttl))
 
     def modify(
         self,
@@ -198,7 +198,7 @@ class Typed(TypedBase[T]):
 
     def count(self, prefix: str = "", start: str = "", *, end: str | None = None) -> int:
         """Return the number of keys in a range, including any keys of locks."""
-        return self._store.count(**self._range(prefix, start, end))
+        return int(self._store.count(**self._range(prefix, start, end)))
 
     def watch(
         self,
@@ -210,10 +210,10 @@ class Typed(TypedBase[T]):
     ) -> TypedWatch[T]:
         """Watch a key, a prefix or the whole view. See `Database.watch`."""
         if key is None:
-            prefix = self._key(prefix or "")
-        else:
-            key = self._key(key)  # the store rejects it together with a prefix
-        watch = self._store.watch(key=key, prefix=prefix, since=since, timeout=timeout)
+            watch = self._store.watch(prefix=self._key(prefix or ""), since=since, timeout=timeout)
+        else:  # the store rejects a key together with a prefix
+            key = self._key(key)
+            watch = self._store.watch(key=key, prefix=prefix, since=since, timeout=timeout)
         return TypedWatch(self, watch)
 
     @overload
