@@ -177,7 +177,10 @@ class TypedBase(View[T], MutableMapping[str, T]):
 
 
 class Converted(RangeIterator[T], Generic[Row, T]):
-    """A range of keys or pairs, converted and without the rows that `skip` accepts."""
+    """A range of keys or pairs, converted and without the rows that `skip` accepts.
+
+    That of a shared store can be pickled, so the names of its fields must not change.
+    """
 
     def __init__(
         self,
@@ -187,9 +190,7 @@ class Converted(RangeIterator[T], Generic[Row, T]):
         skip: Callable[[Row], object],
     ) -> None:
         self._convert = convert
-        self._read = read
-        self._limit = limit
-        self._skip = skip
+        self._arguments = read, limit, skip  # to read the range again
         short = short_limit(limit)
         self._source = read(limit=short)
         rows: Iterable[Row] = self._source
@@ -219,7 +220,7 @@ class Converted(RangeIterator[T], Generic[Row, T]):
         if self._whole is None:
             has_begun = length_hint(self._unread) != 1 and not self._is_empty
             if has_begun:
-                again = Converted(self._convert, self._read, self._limit, self._skip)
+                again = Converted(self._convert, *self._arguments)
                 self._whole = again._read_ahead()
             else:
                 self._whole = self._read_ahead()

@@ -1,11 +1,13 @@
 """Processes of this version and of 0.4 or later share a store, whichever started the helper."""
 
+import pickle
 import subprocess
 import sys
 from contextlib import contextmanager
 
 import pytest
 
+import dengine
 from tests.released import versions
 from tests.shared.processes import kill, node_pid
 
@@ -76,3 +78,26 @@ def test_release_attaches_to_the_helper_of_a_new_store(tmp_path, release):
     with user(versions.THIS, tmp_path) as new, user(versions.RELEASED[release], tmp_path) as old:
         old()
         new()
+
+
+PICKLE_ITERATORS = """
+import pickle, sys, dengine
+with dengine.connect(sys.argv[1]) as db:
+    view = db.typed("n/", int)
+    view.update(a=1, b=2, c=3)
+    iterators = view.keys(limit=3), view.items(limit=3)
+    for each in iterators:
+        next(each)
+    print(pickle.dumps(iterators).hex())
+"""
+
+
+@pytest.mark.parametrize("release", versions.releases(since=5))
+def test_half_read_iterators_of_a_release_are_unpickled(tmp_path, release):
+    done = versions.run(versions.RELEASED[release], "-c", PICKLE_ITERATORS, tmp_path)
+    assert done.returncode == 0, done.stderr
+    with dengine.connect(tmp_path):
+        keys, items = pickle.loads(bytes.fromhex(done.stdout))
+        assert "a" in keys  # reads the range again
+        assert ("a", 1) in items
+        assert (list(keys), list(items)) == (["b", "c"], [("b", 2), ("c", 3)])
