@@ -150,16 +150,18 @@ def put(
             body,
             _revision,
         )
+    lock = None if fence is None else check_fence(fence)  # first, as a lost lock matters most
     params: dict[str, object] = {}
     if ttl is not None:
         params["ttl"] = seconds(ttl)
     if lease is not None:
         params["lease"] = getattr(lease, "id", lease)
-    return _write("PUT", key, as_bytes(value), if_revision, _revision, fence, params)
+    return _write("PUT", key, as_bytes(value), if_revision, _revision, lock, params)
 
 
 def delete(key: Bytes, if_revision: int | None, fence: Fence | None = None) -> Request[bool]:
-    return _write("DELETE", key, None, if_revision, _deleted, fence, {})
+    lock = None if fence is None else check_fence(fence)
+    return _write("DELETE", key, None, if_revision, _deleted, lock, {})
 
 
 def _write(
@@ -168,12 +170,11 @@ def _write(
     body: bytes | None,
     if_revision: int | None,
     result: Callable[[Response], T],
-    fence: Fence | None,
+    lock: tuple[bytes, int] | None,
     params: dict[str, object],
 ) -> Request[T]:
-    lock = None
-    if fence is not None:
-        name, token = lock = check_fence(fence)
+    if lock is not None:
+        name, token = lock
         params = {"lock": name, "token": token, **params}
     headers = "" if body is None else f"Content-Length: {len(body)}\r\n"
     headers += idempotency_header()
