@@ -54,6 +54,12 @@ def ended_block() -> bool:
     return False
 
 
+# A pickled lease would be a second holder that nothing renews. Every lease has a Block, and pickle
+# refuses a function that it cannot find by its name, which it puts into the error. A `__reduce__`
+# that raises would also stop `copy`, and cloudpickle from sending an unused lock to a worker.
+no_block.__qualname__ = ended_block.__qualname__ = "<part of a lock or lease>"
+
+
 def now() -> float:
     """Return a monotonic time that keeps advancing while the machine is suspended."""
     if hasattr(time, "CLOCK_BOOTTIME"):
