@@ -74,6 +74,11 @@ MMAP = ("Never", "Auto", "Always")  # in the order of the core's MapMode
 # The desired limit on open files, mostly for client connections. macOS may refuse more than 10,240.
 MAX_FILES = 10240 if PORTABLE else 1 << 16
 SOCKET_BACKLOG = 4096
+# The cluster versions that introduced these features, as in _core/store/versions.pxd.
+PROTECTED_LOCKS_VERSION = 3
+SETTLED_COMMANDS_VERSION = 3
+LEASE_SCOPE_VERSION = 4
+WALL_OFFSET_VERSION = 4
 # The files that a new store overwrites, and how they begin if they are its own.
 OVERWRITTEN = {
     "lock": PID,
@@ -585,18 +590,20 @@ def all_closed() -> bool:
 
 def upgrade_warning(driver: Driver) -> str:
     """Return a warning if a feature in use lacks a fix at this cluster version, else ""."""
-    if cluster_version(driver) < 3 and (get_machine_log(driver).count or has_locks(driver)):
+    version = cluster_version(driver)
+    may_replay = version < SETTLED_COMMANDS_VERSION and get_machine_log(driver).count
+    if may_replay or (version < PROTECTED_LOCKS_VERSION and has_locks(driver)):
         problem = (
             "ordinary writes can break a lock and a failed command of a state machine can "
             "be replayed as a success"
         )
-    elif cluster_version(driver) < 4 and tokens.records(driver):
+    elif version < LEASE_SCOPE_VERSION and tokens.records(driver):
         problem = "a token with a prefix can end a lease while another key is being attached to it"
-    elif cluster_version(driver) < 4 and downtime.clock_ms(driver) is not None:
+    elif version < WALL_OFFSET_VERSION and downtime.clock_ms(driver) is not None:
         problem = "backups do not record count_downtime"
     else:
         return ""
     return (
-        f"the data is at cluster level {cluster_version(driver)}, where {problem}; run `dengine "
+        f"the data is at cluster level {version}, where {problem}; run `dengine "
         "upgrade` once every node has this version"
     )

@@ -19,6 +19,7 @@ from dengine.errors import BatchFullError, RequestError, TooLargeError
 if TYPE_CHECKING:
     from dengine.client._commands.messages import Change
 
+LARGE_COMMANDS_VERSION = 3  # the cluster version from which a command may exceed 1 MiB
 MAX_CHANGES = 10_000
 MAX_KEY_BYTES = 4096
 MIB = 1 << 20
@@ -137,11 +138,12 @@ class Changes(BaseBatch):
         return size
 
     def _fits(self, size: int, large: bool) -> bool:
-        """Return whether the body fits. Below cluster version 3, only a `large` batch may grow."""
+        """Return whether the body fits. In an older cluster, only a `large` batch may grow."""
         if size <= ROOM:
             return True
         node = self._node_limits()
-        return (large or node.level >= 3) and size + RESERVED_BYTES <= node.body_bytes
+        may_grow = large or node.level >= LARGE_COMMANDS_VERSION
+        return may_grow and size + RESERVED_BYTES <= node.body_bytes
 
     def _node_limits(self) -> Limits:
         return self._limits or DEFAULTS
