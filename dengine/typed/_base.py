@@ -191,20 +191,29 @@ class Converted(RangeIterator[T], Generic[Row, T]):
     ) -> None:
         self._convert = convert
         self._arguments = read, limit, skip  # to read the range again
+
+        # The store's limit also counts locks, so `fill_up` reads more until there are enough rows.
         short = short_limit(limit)
         self._source = read(limit=short)
         rows: Iterable[Row] = self._source
         if short is not None:
             rows = run_blocking(fill_up(rows, read, short))
+
         self._rest: Iterator[Row] = filterfalse(skip, rows)
-        if limit is not None:
+        if limit is not None:  # like `islice`, but it never drops its source; see below
             self._rest = compress(self._rest, repeat(True, min(limit, sys.maxsize)))
-        self._ahead = list(islice(self._rest, 1))  # rows that are taken from `_rest` in advance
+
+        # Rows that are taken from `_rest` in advance: the first for `bool`, and all for `in`.
+        self._ahead = list(islice(self._rest, 1))
         self._is_empty = not self._ahead
         self._unread = iter(self._ahead)
-        # `chain` drops an iterator that one thread has exhausted, although another may still be
-        # running it. The selectors, which are all true, keep it alive.
-        self._iterator = map(convert, compress(chain(self._unread, self._rest), repeat(self._rest)))
+
+        # Iteration takes those rows and then the rest. `chain` drops an iterator that one thread
+        # has exhausted, although another may still be running it. So `compress`, which drops no row
+        # as its selectors are all true, holds a reference to `_rest`.
+        in_order = chain(self._unread, self._rest)
+        selectors = repeat(self._rest)
+        self._iterator = map(convert, compress(in_order, selectors))
         self._whole: list[Row] | None = None  # all rows, once `in` has read them
 
     def __iter__(self) -> Iterator[T]:
@@ -217,13 +226,14 @@ class Converted(RangeIterator[T], Generic[Row, T]):
         return any(self._convert(row) == item for row in self._all_rows())
 
     def _all_rows(self) -> list[Row]:
+        """Return the rows of the whole range, also those that iteration has already passed."""
         if self._whole is None:
-            has_begun = length_hint(self._unread) != 1 and not self._is_empty
-            if has_begun:
-                again = Converted(self._convert, *self._arguments)
-                self._whole = again._read_ahead()
-            else:
+            is_at_first_row = length_hint(self._unread) == 1  # the one that `__init__` read ahead
+            if is_at_first_row or self._is_empty:
                 self._whole = self._read_ahead()
+            else:
+                from_start = Converted(self._convert, *self._arguments)
+                self._whole = from_start._read_ahead()
         return self._whole
 
     def _read_ahead(self) -> list[Row]:
