@@ -202,13 +202,19 @@ class RetryLoop(Generic[T]):
         busy = len(self.in_flight)
         if self.lookups.pending:
             busy += self.lookups.count_unresolved()
-        if busy == 0 or busy <= (count := self.targets.count()) // 2:
+        if busy == 0:
             return schedule.next_at
-        if busy < count and not self.in_flight:  # only lookups
+        targets = self.targets.count()
+        majority = targets // 2 + 1
+        if busy < majority:
+            return schedule.next_at
+        if busy < targets and not self.in_flight:  # only lookups
             return schedule.next_at + schedule.silence_s
-        if busy < max(count, MAX_SILENT):
-            return max(schedule.next_at, self.silent_at(max if count <= 2 else min))
-        return schedule.deadline
+        if busy >= max(targets, MAX_SILENT):  # none starts until one of them ends
+            return schedule.deadline
+        may_be_proxies = targets <= 2
+        silent_at = self.silent_at(max if may_be_proxies else min)
+        return max(schedule.next_at, silent_at)
 
     def has_majority(self) -> bool:
         """Return whether most addresses, but not all, have an attempt in flight."""
@@ -260,22 +266,30 @@ class RetryLoop(Generic[T]):
 
     def connection_to(self, target: Target, now: float) -> Connection[Address] | None:
         """Return a connection, or None if the host name must be resolved first."""
-        if isinstance(target, Address):
-            if not target.failed:
-                if connection := target.reuse(now):
-                    return connection
-                if now < target.endpoint.resolved + BURST_S:
-                    return target.connect()
-            until = max(target.responded + CURRENT_S, self.lookups.take_confirmation(target))
-            if now < until or not target.endpoint.is_name:
-                return target.reuse(now) or target.connect()
-        endpoint = target.endpoint if isinstance(target, Address) else target
+        if not isinstance(target, Address):
+            return self.look_up(target, now, fallback=None)
+        endpoint = target.endpoint
+        if not target.failed:
+            if connection := target.reuse(now):
+                return connection
+            if now < endpoint.resolved + BURST_S:
+                return target.connect()
+        # Until then, the address is taken to belong to its name.
+        current_until = max(target.responded + CURRENT_S, self.lookups.take_confirmation(target))
+        if now < current_until or not endpoint.is_name:
+            return target.reuse(now) or target.connect()
+        return self.look_up(endpoint, now, fallback=target)
+
+    def look_up(
+        self, endpoint: Endpoint, now: float, fallback: Address | None
+    ) -> Connection[Address] | None:
+        """Start to resolve a host name. If that is impossible, connect to `fallback` instead."""
         try:
             self.lookups.start(endpoint)
         except (OSError, RuntimeError) as error:  # no descriptor or thread is available
             why = reason(error)
-            if isinstance(target, Address) and endpoint.exists:  # as if the resolver were down
-                return target.reuse(now) or target.connect()
+            if fallback is not None and endpoint.exists:  # as if the resolver were down
+                return fallback.reuse(now) or fallback.connect()
             raise TransportError(f"cannot resolve {endpoint.host}: {why}") from None
         # If the resolver stays silent, the last addresses are used.
         usable_at = endpoint.lookup_started + self.schedule.silence_s if endpoint.exists else inf
