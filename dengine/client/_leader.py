@@ -68,35 +68,29 @@ class LeaderSearch:
         return self.endpoints
 
     def steps(self) -> Generator[bool, None, None]:
-        """One search. It yields instead of waiting."""
+        """One search. It yields instead of waiting.
+
+        It asks all other addresses for their role. When one is a leader, it asks the present node,
+        and moves only if that is a follower of the same process.
+        """
         known = [each for endpoint in self.endpoints for each in endpoint.addresses]
-        if (present := next((each for each in known if not each.failed), None)) is None:
+        present = next((each for each in known if not each.failed), None)
+        if present is None:
             return
-        waiting = [each for each in self.endpoints if each.addresses != [present]]
-        for endpoint in waiting:
-            with ignoring(OSError, RuntimeError):  # too many files or threads
-                if endpoint.is_name:
-                    endpoint.look_up()
+        unasked = self.look_up_others(present)
         probes: list[Connection[Address]] = []
         leaders: dict[str, Address] = {}  # by the ID of their process
-        process = os.getpid()
+        process = os.getpid()  # a child must not read its parent's connections
         calls = 0
         try:
-            while (waiting or probes) and process == os.getpid():
-                for endpoint in [each for each in waiting if not each.is_resolving()]:
-                    waiting.remove(endpoint)
+            while (unasked or probes) and process == os.getpid():
+                resolved = [each for each in unasked if not each.is_resolving()]
+                for endpoint in resolved:
+                    unasked.remove(endpoint)
                     for address in endpoint.addresses:
                         if address is not present:
                             self.ask(address, endpoint.resolved, probes)
-                for address, response in responses(probes):
-                    with ignoring(*MALFORMED):  # also for a node before 0.6, which names no leader
-                        node: Role = json.loads(response.body)
-                        if address is present:
-                            if not node["is_leader"]:
-                                self.move(node["leader_process"], leaders[node["leader_process"]])
-                        elif self.is_wanted(address, response, node):
-                            leaders[node["leader_process"]] = address
-                            self.ask(present, present.responded, probes)
+                self.receive(probes, present, leaders)
                 calls += 1
                 if calls > CALLS and self.now() >= self.due:
                     break
@@ -104,6 +98,30 @@ class LeaderSearch:
         finally:
             for probe in probes:
                 probe.abort()
+
+    def look_up_others(self, present: Address) -> list[Endpoint]:
+        """Return the endpoints that may have another address, and start to resolve their names."""
+        others = [each for each in self.endpoints if each.addresses != [present]]
+        for endpoint in others:
+            with ignoring(OSError, RuntimeError):  # too many files or threads
+                if endpoint.is_name:
+                    endpoint.look_up()
+        return others
+
+    def receive(
+        self, probes: list[Connection[Address]], present: Address, leaders: dict[str, Address]
+    ) -> None:
+        """Act on the responses that have arrived, and add the leaders among them to `leaders`."""
+        for address, response in responses(probes):
+            with ignoring(*MALFORMED):  # also for a node before 0.6, which names no leader
+                node: Role = json.loads(response.body)
+                if address is present:
+                    if not node["is_leader"]:
+                        leader = node["leader_process"]
+                        self.move(leader, leaders[leader])
+                elif self.is_wanted(address, response, node):
+                    leaders[node["leader_process"]] = address
+                    self.ask(present, present.responded, probes)
 
     def ask(self, address: Address, confirmed: float, probes: list[Connection[Address]]) -> None:
         """Send a probe. `confirmed` is when the address was last known to belong to its name."""
