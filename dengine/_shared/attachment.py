@@ -152,47 +152,28 @@ class Attachment(Pool):
 
     def connect(self, timeout: float, opening: bool = False) -> Link:
         """Return a new connection. When `opening`, our own helper may take any time to start."""
-        began = monotonic()
-        deaths = 0
-        locked = False
-        lock_wait = LockTimeout(self.lock_timeout)
-
-        def check() -> None:
-            self.check()
-            if monotonic() > began + timeout:
-                raise self._timeout_error(timeout)
-
+        wait = NodeWait(self, timeout, opening)
         hold()
         while True:
             self.node.unmap_if_dead()  # before its successor loads the data again
             try:
                 self.check_directory()
-                if welcome := greet(self.directory, self.handle, check):
+                if welcome := greet(self.directory, self.handle, wait.check):
                     return self._accept(welcome)
             except NotListening:
                 try:
-                    if self._start(monotonic() - began, self.check if opening else check):
-                        if opening:
-                            began = monotonic()
+                    if self._start(wait.elapsed_s(), self.check if opening else wait.check):
+                        wait.extend_if_opening()
                         continue
                 except HelperDied as error:
-                    deaths += 1
-                    if deaths == MAX_DEATHS:
-                        raise StorageError(str(error)) from None
-                except LockedError as error:  # at first, it may be a helper that is just starting
-                    if error.here or not may_be_busy(self.directory):
-                        if locked or error.here:
-                            lock_wait.next_delay(error)
-                            time.sleep(LOCKED_DELAY_S)
-                        locked = True
-                        if opening:
-                            began = monotonic()
+                    wait.on_death(error)
+                except LockedError as error:
+                    wait.on_locked(error)
             except OSError as error:
                 pass_time_limit(error)
                 raise unusable(self.directory, error) from None
-            check()
-            waited = monotonic() - began
-            time.sleep(max(MIN_DELAY_S, min(waited / 4, MAX_DELAY_S, timeout - waited)))
+            wait.check()
+            wait.pause()
 
     def check_directory(self) -> None:
         """Resolve the path at first. Later, raise StorageError if it leads to another directory."""
@@ -297,7 +278,7 @@ class Attachment(Pool):
             "was open; open it again to use what is there now"
         )
 
-    def _timeout_error(self, timeout: float) -> UnavailableError:
+    def timeout_error(self, timeout: float) -> UnavailableError:
         why = (
             "`dengine serve` ran it; check that it is running"
             if self.is_served
@@ -367,6 +348,52 @@ class Attachment(Pool):
             with ignoring(OSError, Error):
                 self.check_directory()
                 leave(self.directory, self.handle)
+
+
+class NodeWait:
+    """How long one call of `Attachment.connect` waits for a node, and when it gives up."""
+
+    def __init__(self, attachment: Attachment, timeout: float, opening: bool) -> None:
+        self.attachment = attachment
+        self.timeout = timeout
+        self.opening = opening
+        self.began = monotonic()
+        self.deaths = 0  # of the helpers that it started
+        self.was_locked = False
+        self.lock_wait = LockTimeout(attachment.lock_timeout)
+
+    def elapsed_s(self) -> float:
+        return monotonic() - self.began
+
+    def check(self) -> None:
+        """Raise an error if the handle is unusable, or the time is up."""
+        self.attachment.check()
+        if monotonic() > self.began + self.timeout:
+            raise self.attachment.timeout_error(self.timeout)
+
+    def extend_if_opening(self) -> None:
+        """When a store is opened, the time for its own helper or for the lock does not count."""
+        if self.opening:
+            self.began = monotonic()
+
+    def on_death(self, error: HelperDied) -> None:
+        self.deaths += 1
+        if self.deaths == MAX_DEATHS:
+            raise StorageError(str(error)) from None
+
+    def on_locked(self, error: LockedError) -> None:
+        """Wait for an unshared store to close the directory, and raise after `lock_timeout`."""
+        if not error.here and may_be_busy(self.attachment.directory):
+            return
+        if self.was_locked or error.here:  # at first, it may be a helper that is just starting
+            self.lock_wait.next_delay(error)
+            time.sleep(LOCKED_DELAY_S)
+        self.was_locked = True
+        self.extend_if_opening()
+
+    def pause(self) -> None:
+        waited = self.elapsed_s()
+        time.sleep(max(MIN_DELAY_S, min(waited / 4, MAX_DELAY_S, self.timeout - waited)))
 
 
 def attachment_for(
