@@ -86,33 +86,38 @@ class Agreement:
         runner = self.runner
         verdicts = self.runner.verdicts
         overdue = self.waited_s > SILENT_S
-        view = (verdicts.confirmed, runner.resets)
-        current = runner.settled == verdicts.confirmed and not runner.stuck
+        view = (verdicts.confirmed, runner.resets)  # at most one record is sent for each
+        is_current = runner.settled == verdicts.confirmed and not runner.stuck
         if runner.stuck:
             self.request_state()
+
         if runner.settled < runner.number and self.sent != view:
             record = None
             if cluster_version(self.driver) < OUTCOMES_VERSION:
-                ballot = verdicts.ballots.get(verdicts.confirmed + 1)
-                if current:
-                    must_vote = awaited or overdue or ballot is not None or bool(runner.undecided)
-                else:
-                    must_vote = ballot is not None and runner.stuck != 0
-                if must_vote:
-                    record = runner.vote(self.node, self.quorum(ballot if overdue else None))
-            elif current and (awaited or overdue):
+                record = self.vote(is_current, awaited, overdue)
+            elif is_current and (awaited or overdue):
                 record = runner.outcomes(lambda number: overdue or is_own(number))
             if record is not None:
                 self.sent = view
                 with contextlib.suppress(Error):
                     self.append(record).add_done_callback(self.recorded)
-        if (
-            current
-            and verdicts.requests
-            and self.transfer is None
-            and min(verdicts.requests.values()) <= runner.settled
-        ):
-            self.transfer = self.loop.create_task(self.send_state())
+
+        if is_current and verdicts.requests and self.transfer is None:
+            oldest_request = min(verdicts.requests.values())
+            if oldest_request <= runner.settled:
+                self.transfer = self.loop.create_task(self.send_state())
+
+    def vote(self, is_current: bool, awaited: bool, overdue: bool) -> bytes | None:
+        """Return this node's vote if one is due. Votes stand in for outcomes in older clusters."""
+        runner = self.runner
+        ballot = runner.verdicts.ballots.get(runner.verdicts.confirmed + 1)
+        if is_current:
+            must_vote = awaited or overdue or ballot is not None or bool(runner.undecided)
+        else:
+            must_vote = ballot is not None and runner.stuck != 0
+        if not must_vote:
+            return None
+        return runner.vote(self.node, self.quorum(ballot if overdue else None))
 
     def recorded(self, future: asyncio.Future[int]) -> None:
         self.full = isinstance(future.exception(), NoSpaceError)

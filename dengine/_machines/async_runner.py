@@ -355,31 +355,35 @@ class AsyncRunner:
         def attempt(count: int) -> tuple[Any, bool, int, int]:
             """Query a state that has at least `count` commands.
 
-            Return the outcome, the last command that the query saw, and `runner.resets` then.
+            Return the result or the error, whether it is a result, the last command that the query
+            saw, and `runner.resets` then. A plain tuple is the quickest for that.
             """
             if runner.machine_log is None:
                 self.step()
             if runner.stuck or runner.number < count:
                 return failure("NO_LEADER", what=WAITING), False, count, NOT_RUN
-            full = count and self.agreement.full  # then the newest commands cannot become final
-            seen = runner.settled if full else runner.number
+            # While the agreement is full, the newest commands cannot become final.
+            only_settled = count > 0 and self.agreement.full
+            seen = runner.settled if only_settled else runner.number
             resets = runner.resets
             try:
-                result = runner.at_settled(query) if full else query()
+                result = runner.at_settled(query) if only_settled else query()
             except Error as error:
                 return error, False, seen, resets
             return result, True, seen, resets
 
-        while True:
-            if consistency == "eventual":
-                value, ok, _, _ = await self.in_loop(partial(attempt, 0))
-                break
-            await self.engine._pin(consistency=consistency, timeout=timeout)
-            await self.wait_settled(count := get_machine_log(self.driver).count)
-            value, ok, number, resets = await self.in_loop(partial(attempt, count))
-            await self.wait_settled(number)
-            if number <= runner.settled and resets == runner.resets:
-                break
+        if consistency == "eventual":
+            value, ok, _, _ = await self.in_loop(partial(attempt, 0))
+        else:
+            is_final = False
+            while not is_final:
+                await self.engine._pin(consistency=consistency, timeout=timeout)
+                count = get_machine_log(self.driver).count  # includes all acknowledged commands
+                await self.wait_settled(count)
+                value, ok, seen, resets = await self.in_loop(partial(attempt, count))
+                await self.wait_settled(seen)
+                # After a reset, the state that the query saw may have been discarded.
+                is_final = seen <= runner.settled and resets == runner.resets
         if not ok:
             raise value
         return value
