@@ -78,37 +78,48 @@ def finder(
     types = types_in(kind)
     outermost = [each for each in types_in(kind, in_records=False) if isinstance(each, type)]
     has_options = any(is_model(each) or has_private_fields(each) for each in types)
-    is_always_compared = has_options or (is_strict and any(map(records.is_bounded, types)))
     has_records = is_strict and any(records.field_names(t) and not is_model(t) for t in outermost)
-    is_packed = is_json or has_records  # both values are compared as msgpack first
     declares_bytes = any(each in BINARY for each in types)
     keeps_keys = is_json or not (is_strict and records.is_untyped(kind))
+
+    # Which values are examined: all, or those that differ as msgpack, or only those with a mask.
+    is_always_compared = has_options or (is_strict and any(map(records.is_bounded, types)))
+    is_compared_packed = is_json or has_records
+
     are_alike_when_plain = partial(are_equal_when_plain, is_json)
     # These are first called after decoding, which resolves forward references.
     trusts_eq = cache(lambda: is_reliable(kind))
     trusts_data = cache(lambda: is_unambiguous(kind))
 
     def find(written: object, data: bytes, read: object) -> Sequence[str]:
+        # Three shortcuts, the cheapest first. The type and the encoding may rule out a loss,
         is_masked = MASK[0] in data and MASK in data  # one byte is found much faster
-        if not (is_always_compared or is_masked or (is_packed and may_differ(written, read))):
+        if not (
+            is_always_compared or is_masked or (is_compared_packed and may_differ(written, read))
+        ):
             return ()
+        # or the values may be equal,
         are_alike = are_equal if is_masked else are_alike_when_plain
         if trusts_eq() and are_alike(written, read):
             return ()
+        # or a model may have been given as plain data, which is expected to be converted.
         if has_options and not has_records and trusts_data() and is_plain_data(written, keeps_keys):
             return ()
+
         root = Part(written, read, hints=[kind], is_json=is_json)
         root.hints = alternatives([kind], root)
         comparison = Comparison(root, lambda: decode(data) if decode else read)
-        if (lost := comparison.losses(are_alike, is_strict)) and is_strict:
+        lost = comparison.losses(are_alike, is_strict)
+        if lost and is_strict:
             raise ValueError(lost[0])
         return lost
 
     def may_differ(written: object, read: object) -> bool:
+        """Compare the values as msgpack, if they may hold records or bytes."""
         try:
             packed = pack(written)
-            has_marker = 0xC4 in packed or 0xC5 in packed or 0xC6 in packed  # as all bytes have
-            return (has_records or declares_bytes or has_marker) and packed != pack(read)
+            may_hold_bytes = 0xC4 in packed or 0xC5 in packed or 0xC6 in packed  # bin 8, 16 and 32
+            return (has_records or declares_bytes or may_hold_bytes) and packed != pack(read)
         except (OverflowError, TypeError):  # JSON has larger integers
             return True
 
@@ -193,27 +204,41 @@ class Comparison:
         if not is_comparable(part):
             return True
         lineage = part.lineage
-        checks = [each for each in lineage if is_validated(each)]
-        if not checks:  # the only other cause is `__post_init__`
+        validated_parts = [each for each in lineage if is_validated(each)]
+        if not validated_parts:  # the only other cause is `__post_init__`
             return is_certain
-        if is_other_member(part) or (part.read is MISSING and is_table(lineage[-2].read.__class__)):
+        if is_other_member(part):
             return True
+        is_missing = part.read is MISSING
+        if is_missing and is_table(lineage[-2].read.__class__):
+            return True
+
         is_accepted = False  # by any validator
-        for each in checks:
-            if each not in self.validated:
-                self.validated[each] = self.validate(each)
-            if (places := self.validated[each]) is not None:
-                if not is_among(part, places):  # validating gives what was read
+        for each in validated_parts:
+            unexplained = self.unexplained_places(each)
+            if unexplained is not None:
+                if not is_among(part, unexplained):  # validating gives what was read
                     return False
                 is_accepted = True
+
         # If no validator takes what was written, a value of a wrong type has been converted.
         is_plain = type(part.read) in records.SCALARS and type(part.read) not in hints_of(part)
-        if not (is_accepted or is_certain or is_plain or is_typed(part) or part.read is MISSING):
+        if not (is_accepted or is_certain or is_plain or is_typed(part) or is_missing):
             return False
-        if self.varying is None:  # as with a validator that stamps the time
+        return not is_among(part, self.varying_places())
+
+    def unexplained_places(self, part: Part) -> Places | None:
+        """Return the result of `validate`, which runs once for each part."""
+        if part not in self.validated:
+            self.validated[part] = self.validate(part)
+        return self.validated[part]
+
+    def varying_places(self) -> Places:
+        """Return where two reads differ, as with a validator that stamps the time."""
+        if self.varying is None:
             again = Part(self.decode(), self.root.read, hints=self.root.hints)
             self.varying = changed_places(again)
-        return not is_among(part, self.varying)
+        return self.varying
 
     def validate(self, part: Part) -> Places | None:
         """Validate a written part. Return where that differs from reading it, or None if it fails.
