@@ -2,6 +2,8 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 import dengine
 from dengine.contrib import cachelib
 from tests.frameworks.upstream import cluster_url
@@ -20,6 +22,46 @@ def run(tree, *arguments):
 def test_entries_and_limits_in_a_directory_are_kept(tmp_path, old):
     run(old, tmp_path, "old", "fill")
     run(NEW, tmp_path, "old", "check")
+
+
+MEMOIZED = """
+import dataclasses, sys, dengine, pydantic
+
+class User(pydantic.BaseModel):
+    name: str
+
+@dataclasses.dataclass
+class Point:
+    x: int
+
+def main(db):
+    cache, view = dengine.Cache(db), db.typed("n/", int)
+
+    @cache.memoize(ttl=600)
+    def user(name: str, at: Point) -> User:
+        print("miss")
+        return User(name=name * at.x)
+
+    @cache.memoize(ttl=600)
+    def capturing(names: list[str], reverse=False) -> list[str]:
+        print("miss")
+        return sorted([*names, *view.keys(), *db.keys("none")], reverse=reverse)
+
+    assert user("a", Point(2)) == User(name="aa")
+    assert capturing(["a", "b"], reverse=True) == ["b", "a"]
+
+with dengine.connect(sys.argv[1]) as db:
+    main(db)
+"""
+
+
+@pytest.mark.parametrize("release", versions.releases(since=5))
+def test_memoized_results_of_a_release_are_hits(tmp_path, release):
+    program = tmp_path / "program.py"
+    program.write_text(MEMOIZED)
+    for tree, output in ((versions.RELEASED[release], "miss\nmiss\n"), (NEW, "")):
+        done = versions.run(tree, program, tmp_path / "data")
+        assert (done.returncode, done.stdout) == (0, output), done.stderr
 
 
 def test_workers_of_both_versions_share_a_cluster(tmp_path, old):

@@ -4,6 +4,7 @@ import pickle
 import subprocess
 import sys
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
@@ -78,6 +79,39 @@ def test_release_attaches_to_the_helper_of_a_new_store(tmp_path, release):
     with user(versions.THIS, tmp_path) as new, user(versions.RELEASED[release], tmp_path) as old:
         old()
         new()
+
+
+@pytest.mark.parametrize("release", versions.releases(since=5))
+def test_running_process_restarts_its_helper_after_an_upgrade(tmp_path, release):
+    """The process keeps the modules of its release, and finds this version's on disk."""
+    installed, data = tmp_path / "site-packages", tmp_path / "data"
+    installed.symlink_to(versions.RELEASED[release])
+    with user(installed, data) as run_calls:
+        run_calls()
+        installed.unlink()
+        installed.symlink_to(versions.THIS)
+        kill(node_pid(data))
+        run_calls()
+        assert f"{versions.THIS}/dengine/" in Path(f"/proc/{node_pid(data)}/maps").read_text()
+
+
+PICKLE_STORES = """
+import pickle, sys, dengine
+with dengine.connect(sys.argv[1]) as db:
+    view, cache = db.typed("n/", int), dengine.Cache(db)
+    view["a"] = 1
+    cache.set("b", 2)
+    print(pickle.dumps((db, view, cache)).hex())
+"""
+
+
+@pytest.mark.parametrize("release", versions.releases(since=5))
+def test_stores_and_views_of_a_release_are_unpickled(tmp_path, release):
+    done = versions.run(versions.RELEASED[release], "-c", PICKLE_STORES, tmp_path)
+    assert done.returncode == 0, done.stderr
+    db, view, cache = pickle.loads(bytes.fromhex(done.stdout))
+    with db:
+        assert (db["n/a"], view["a"], cache.get("b")) == (b"1", 1, 2)
 
 
 PICKLE_ITERATORS = """
