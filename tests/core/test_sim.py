@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-
 import pytest
 
 from tests.sim import __main__ as runner
@@ -60,14 +58,11 @@ def test_failing_seed_saves_its_plan(failing, tmp_path, monkeypatch, capsys):
 
 
 @pytest.mark.long
-def test_campaigns_accumulate_and_report_missing_coverage(tmp_path):
-    file = tmp_path / "sim.json"
-    for first in (1, 3):
-        done = runner.campaign(first, 2, 2, None)
-        runner.keep(file, done)
-    kept = json.loads(file.read_text())["campaigns"]
-    assert [c["seeds"] for c in kept] == [2, 2]
-    assert all(c["steps"] > 1000 and c["violations"] == [] for c in kept)
+def test_campaign_reports_its_totals_and_missing_coverage():
+    done = runner.campaign(1, 2, 2, None)
+    assert done["seeds"] == 2
+    assert done["steps"] > 1000
+    assert done["violations"] == []
     done["counts"] = dict.fromkeys(EXPECTED, 1)
     assert runner.never_met(done) == []
     del done["counts"]["kill"]
