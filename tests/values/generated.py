@@ -27,6 +27,13 @@ from uuid import UUID
 
 import dengine
 
+try:
+    from dengine._machines.command_results import run_query
+    from dengine._values.codecs import checked_codec
+except ModuleNotFoundError:  # tests/released also runs this program with 0.5 and 0.6
+    from dengine._machines.results import run_query
+    from dengine._model.codecs import checked_codec
+
 PRELUDE = """
 import dataclasses, enum, re, attrs, msgspec, numpy, pydantic, sqlmodel
 from collections import deque
@@ -493,8 +500,6 @@ class Case:
         return is_stamped or (rejects and "'h' + v" in self.source)
 
     def prepare(self) -> None:
-        from dengine._values.codecs import checked_codec
-
         with contextlib.suppress(TypeError, RuntimeError):
             checked_codec(self.codec, self.kind)
 
@@ -526,8 +531,6 @@ class Case:
         return dengine.Cache(store, codec=self.codec).memoize(key=lambda: str(self.seed))(compute)
 
     def through_machine(self) -> list[Any]:
-        from dengine._machines.command_results import run_query
-
         def take(machine: Any, value: Any) -> None: ...
 
         if self.way == "result":
