@@ -50,6 +50,7 @@ def test_a_segment_is_not_synced_again_after_a_later_one(stage):
     replicate_as_one_batch(c, 0, 1, [200_000, 700_000])
     assert c.run_until(lambda: c.leader() > 1, 2 * SECOND)
     reconnect(c, links)
+    c.run_for(6 * SECOND)  # until the disk has caught up
     assert c.run_until(c.settled, 10 * SECOND)
     assert c.items(1) == c.items(c.leader())
 
