@@ -38,8 +38,12 @@ class AsyncPinReader:
         return await resolve(self.pin.entry(key))
 
     async def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]:
+        import asyncio  # a Store does not load it
+
         scan = self.pin.scan(*bounds, limit=limit, part=Part.ENTRIES)
         found: list[Read] = []
         while not scan.ended:
+            if found:
+                await asyncio.sleep(0)  # other tasks run between pages
             found += await resolve(scan.take(PAGE_ITEMS, PAGE_BYTES))
         return starmap(KeyValue, found)

@@ -27,10 +27,11 @@ from dengine.version import VERSION
 
 MAGIC = b"\0dengine"
 PROTOCOL = 1
-LAYOUT = 1  # of the shared memory
+LAYOUT = 2  # of the shared memory
 GREETING = struct.Struct("<8sI16s")
 WELCOME = struct.Struct("<8sI16sI")
 OPTIONAL_PIN = 1 << 62  # in the ID of a pin that the node need not rebuild if that takes long
+MAPPED_PIN = 1 << 61  # in the ID of a pin whose pages are to say where its tree is in memory
 MAX_DESCRIPTION = 1 << 20
 WAIT_S = 0.1  # between checks for the deadline
 NO_LISTENER = errno.ENOENT, errno.ECONNREFUSED, errno.ENOTDIR, errno.ENOTSOCK

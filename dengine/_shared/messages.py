@@ -25,12 +25,21 @@ class Role(NamedTuple):
     is_leader: bool
 
 
+class PinnedTree(NamedTuple):
+    """Where a pin is in the node's memory. See _core/store/published.pxd."""
+
+    serial: int
+    root: int  # an address in the node's process
+    extent: int  # the tree is in this many bytes at the start of the memory file
+
+
 class RowPage(Struct, Generic[T], array_like=True):
     """The response to "page"."""
 
     rows: list[T]
     bound: bytes | None  # where the rest of the range starts, or in reverse ends
     is_last: bool
+    tree: PinnedTree | None = None  # nodes before 0.7 do not send it
 
 
 class FirstPage(Struct, Generic[T], array_like=True):

@@ -2,6 +2,8 @@
 
 The classes stand in for the core's Pin and Scan. Those of an Engine return awaitables. The type of
 a scan's rows depends on its `part`.
+
+A page from the node says where the pin is in its memory, and later pages are read from there.
 """
 
 from __future__ import annotations
@@ -19,7 +21,8 @@ from dengine._local.ranges import Range
 from dengine._model.arguments import RangeArguments, as_bytes
 from dengine._model.types import PAGE_ITEMS
 from dengine._recipes.transact import Read
-from dengine._shared.messages import FirstPage, RowPage
+from dengine._shared.handshake import MAPPED_PIN
+from dengine._shared.messages import FirstPage, PinnedTree, RowPage
 
 if TYPE_CHECKING:
     from dengine._core.shared.calls import EngineCalls, SharedCalls, StoreCalls
@@ -49,11 +52,12 @@ class BaseRemotePin:
     revision = 0
     _count = 0  # of all keys
     page: RowPage[Any] | None = None  # that came with the pin, for its first scan
+    _tree: PinnedTree | None = None
 
     def __init__(self, calls: SharedCalls, timeout: float | None, flags: int = 0) -> None:
         self._calls = calls
         self._timeout = timeout
-        self._unpin = PinId(calls._attachment, flags)
+        self._unpin = PinId(calls._attachment, flags | MAPPED_PIN)
         self.id = self._unpin.id
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -72,9 +76,23 @@ class BaseRemotePin:
         self.revision = first.revision
         self._count = first.count
         self.page = first.page
-        if first.page is not None and first.page.is_last:
-            self._unpin.cancel()
+        if first.page is not None:
+            self._tree = first.page.tree
+            if first.page.is_last:
+                self._unpin.cancel()
         return self
+
+    def _on_page(self, part: int, data: bytes) -> RowPage[Any]:
+        page = DECODE[part](data)
+        self._tree = page.tree or self._tree
+        return page
+
+    def _copy_page(self, of: Range, part: int, limit: int, max_bytes: int) -> RowPage[Any] | None:
+        """Read a page from the node's memory, or return None if the node has to be asked."""
+        if self._tree is None:
+            return None
+        fields = self._calls._direct_page(self._tree, of, part, limit, max_bytes)
+        return None if fields is None else RowPage(*fields)
 
     def hand_over_page(self) -> RowPage[Any] | None:
         """Return the page that came with the pin, only once."""
@@ -114,8 +132,11 @@ class RemotePin(BaseRemotePin):
         )
 
     def read_page(self, of: Range, part: int, limit: int, max_bytes: int) -> RowPage[Any]:
+        if page := self._copy_page(of, part, limit, max_bytes):
+            return page
         arguments = self.id, self.revision, of, part, limit, max_bytes
-        return self._calls._read_page("page", arguments, DECODE[part], None, self._timeout)
+        decode = partial(self._on_page, part)
+        return self._calls._read_page("page", arguments, decode, None, self._timeout)
 
     def scan(
         self,
@@ -159,11 +180,12 @@ class AsyncRemotePin(BaseRemotePin):
             "count", self.id, self.revision, of, convert=int, timeout=self._timeout
         )
 
-    def read_page(
-        self, of: Range, part: int, limit: int, max_bytes: int
-    ) -> Awaitable[RowPage[Any]]:
+    async def read_page(self, of: Range, part: int, limit: int, max_bytes: int) -> RowPage[Any]:
+        if page := self._copy_page(of, part, limit, max_bytes):
+            return page
         arguments = self.id, self.revision, of, part, limit, max_bytes
-        return self._calls._read_page("page", arguments, DECODE[part], None, self._timeout)
+        decode = partial(self._on_page, part)
+        return await self._calls._read_page("page", arguments, decode, None, self._timeout)
 
     def scan(
         self,
@@ -182,7 +204,7 @@ P = TypeVar("P", bound=BaseRemotePin)
 
 
 class BaseRemoteScan(Generic[P]):
-    """Reads a range of a pin, one page per request. Pickles of views contain its attributes."""
+    """Reads a range of a pin, one page at a time. Pickles of views contain its attributes."""
 
     def __init__(self, pin: P, of: Range, part: int) -> None:
         self._pin: P | None = pin  # None once the last page has arrived

@@ -28,6 +28,10 @@ class SharedCalls:
         self, of: RangeArguments, part: int, consistency: str | None, timeout: float | None
     ) -> tuple[list[Any], int] | None:
         """Likewise, return a range of at most one page and its revision."""
+    def _direct_page(
+        self, tree: tuple[int, int, int], of: RangeArguments, part: int, limit: int, max_bytes: int
+    ) -> tuple[list[Any], bytes | None, bool] | None:
+        """Likewise, return the fields of a `RowPage` of a `PinnedTree`. It yields a greenlet."""
 
 class StoreCalls(SharedCalls):
     """Calls that block."""

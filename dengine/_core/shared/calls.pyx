@@ -159,6 +159,13 @@ cdef class SharedCalls(WriteCalls):
         rows = self.memory(RANGE_READS).rows(&r, of, part, policy)
         return None if rows is NotImplemented else (rows, r.roots.revision)
 
+    def _direct_page(self, tree, of, uint8_t part, size_t limit, size_t max_bytes):
+        if self.blocking and uses_gevent():
+            time.sleep(0)
+        cdef NodeMemory node = self._attachment.node
+        page = node.page(tree, of, part, limit, max_bytes)
+        return None if page is NotImplemented else page
+
     # ----------------------------------------------------------------------------------- writes
     cdef object write(self, bytes command, Result result, object timeout):
         return self.submit(self.request(WRITE, command, result, None, timeout))

@@ -7,6 +7,8 @@
 # An attempt keeps the GIL and creates no containers, which could start a garbage collection. So no
 # finalizer or thread can unmap the memory under it. The caller must hold a reference to the object.
 #
+# Writes do not change a pinned tree. A read of one checks instead that the node still holds the pin.
+#
 # Each read returns NotImplemented if the node has to be asked instead.
 cimport cython
 from libc.stdint cimport uint8_t, uint64_t
@@ -40,7 +42,11 @@ cdef class NodeMemory:
     cdef object values(self, list keys)
     # Return a whole range of at most one page, as `Scan.take` would.
     cdef object rows(self, Reading *r, tuple of, uint8_t part, uint8_t policy)
+    # Return the first page of a range of a PinnedTree, as `page` in reads.pyx would.
+    cdef object page(self, object tree, object of, uint8_t part, size_t limit, size_t max_bytes)
 
     cdef bint begin(self, Reading *r, uint8_t policy, size_t room) noexcept
+    cdef bint prepare(self, Reading *r, size_t room) noexcept
     cdef bint is_current(self, const Reading *r) noexcept
+    cdef bint holds_pin(self, uint64_t serial) noexcept
     cdef bint grow(self, uint64_t extent) noexcept

@@ -10,10 +10,11 @@ from posix.resource cimport RLIM_INFINITY, RLIMIT_AS, getrlimit, rlimit
 from posix.stat cimport fstat, struct_stat
 
 from dengine._core.base.fields cimport order_of
-from dengine._core.base.interfaces cimport EVENTUAL, LINEARIZABLE, MAX_VALUE, Item, likely, unlikely
+from dengine._core.base.interfaces cimport (EVENTUAL, LINEARIZABLE, MAX_KEY, MAX_VALUE, Item,
+                                            likely, unlikely)
 from dengine._core.shared.clock cimport now_us
 from dengine._core.store.kv cimport BUCKET_SLOTS, DIRECTORY_BITS, Bucket, Slot, hash_of
-from dengine._core.store.published cimport begin_read, copy_once, end_read, load_acquire
+from dengine._core.store.published cimport PIN_SLOTS, begin_read, copy_once, end_read, load_acquire
 from dengine._core.store.scan cimport ENTRIES, KEYS, VALUES, after, lower_of
 from dengine._core.store.tree cimport DEPTH, FANOUT, MAX_COMMON, Node, narrow
 
@@ -143,6 +144,11 @@ cdef class NodeMemory:
         if not (load_acquire(&table.authoritative) or policy == EVENTUAL):
             return False
         copy_once(&r.roots, &table.roots, sizeof(Roots))
+        return self.prepare(r, room)
+
+    cdef inline bint prepare(self, Reading *r, size_t room) noexcept:
+        """Set up an attempt that has its roots. Return False if they cannot be mapped."""
+        cdef const Table *table = self.table
         if unlikely(r.roots.extent > self.size) and not self.grow(r.roots.extent):
             return False
         r.memory = self.memory
@@ -157,6 +163,9 @@ cdef class NodeMemory:
 
     cdef inline bint is_current(self, const Reading *r) noexcept:
         return end_read(&self.table.sequence, r.sequence) and is_alive(self.table)
+
+    cdef inline bint holds_pin(self, uint64_t serial) noexcept:
+        return end_read(&self.table.pins[serial % PIN_SLOTS], serial) and is_alive(self.table)
 
     # ------------------------------------------------------------------------------------ reads
     cdef object value(self, Reading *r, bytes key, uint8_t policy):
@@ -202,11 +211,41 @@ cdef class NodeMemory:
                 break
             collect(r, r.roots.tree, &walk)
             r.failed |= walk.count > MAX_ROWS
-            copy_rows(r, &walk, part, fields)
+            copy_rows(r, items, walk.count, SIZE_MAX, part, fields)
             if self.is_current(r):
                 return NotImplemented if r.failed else grouped(fields, part)
             fields = []
         return NotImplemented
+
+    cdef object page(self, object tree, object of, uint8_t part, size_t limit, size_t max_bytes):
+        cdef uint64_t items[MAX_ROWS]
+        cdef uint64_t serial
+        cdef Reading r
+        cdef Walk walk
+        cdef list fields = []
+        cdef bytes bound = None
+        serial, r.roots.tree, r.roots.extent = tree
+        r.roots.earliest_ms = UINT64_MAX        # a revision keeps the keys that expire later
+        prefix, start, end, total, walk.reverse = of
+        cdef bytes low = max(prefix, start), high = lower_of(end, after(prefix))
+        cdef size_t remaining = SIZE_MAX if total is None else <size_t>total
+        limit = min(limit, remaining, <size_t>MAX_ROWS - 1)
+        walk.low = key_of(low)
+        walk.high = key_of(high)
+        walk.items = items
+        walk.limit = limit + 1                  # shows whether another page follows
+        if self.memory == NULL or limit == 0 or not self.holds_pin(serial):
+            return NotImplemented
+        if not self.prepare(&r, max_bytes + MAX_VALUE + 2 * MAX_KEY):   # the last row, the bound
+            return NotImplemented
+        collect(&r, r.roots.tree, &walk)
+        cdef size_t count = copy_rows(&r, items, min(walk.count, limit), max_bytes, part, fields)
+        cdef bint is_last = count == walk.count or count == remaining
+        if not is_last and not r.failed:
+            bound = copy_key(&r, items[count - 1] if walk.reverse else items[count])
+        if r.failed or not self.holds_pin(serial):
+            return NotImplemented
+        return grouped(fields, part), bound, is_last
 
 
 # ------------------------------------------------------------------------------------ the mapping
@@ -411,17 +450,18 @@ cdef void visit(Reading *r, uint64_t address, int above, Walk *walk) noexcept:
             walk.count += 1
 
 
-cdef int copy_rows(Reading *r, const Walk *walk, uint8_t part, list fields) except -1:
-    """Append the fields of the collected items, one after the other."""
-    cdef size_t i, ahead = 0
+cdef Py_ssize_t copy_rows(Reading *r, const uint64_t *items, size_t count, size_t max_bytes,
+                          uint8_t part, list fields) except -1:
+    """Append the items' fields, up to the item that reaches `max_bytes`. Return how many items."""
+    cdef size_t i, ahead = 0, room_before = r.room
     cdef const char *data
     cdef Item item
-    for i in range(walk.count):
-        while ahead < min(walk.count, i + GROUP // 2) and not r.failed:
-            fetch_ahead(r, walk.items[ahead], 2 * sizeof(Item) if part == KEYS else TYPICAL_BYTES)
+    for i in range(count):
+        while ahead < min(count, i + GROUP // 2) and not r.failed:
+            fetch_ahead(r, items[ahead], 2 * sizeof(Item) if part == KEYS else TYPICAL_BYTES)
             ahead += 1
-        if r.failed or (data := fetch_item(r, &item, walk.items[i])) == NULL:
-            break
+        if r.failed or (data := fetch_item(r, &item, items[i])) == NULL:
+            return i
         if item.lease:
             check_lease(r, item.lease)
         if part != VALUES:
@@ -430,7 +470,15 @@ cdef int copy_rows(Reading *r, const Walk *walk, uint8_t part, list fields) exce
             fields.append(copy_bytes(r, data + item.key_size, item.value_size))
         if part == ENTRIES:
             fields.append(<uint64_t>item.mod_revision)
-    return 0
+        if room_before - r.room >= max_bytes:
+            return i + 1
+    return count
+
+
+cdef bytes copy_key(Reading *r, uint64_t address):
+    cdef Item item
+    cdef const char *data = fetch_item(r, &item, address)
+    return None if data == NULL else copy_bytes(r, data, item.key_size)
 
 
 cdef list grouped(list fields, uint8_t part):

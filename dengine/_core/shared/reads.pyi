@@ -1,8 +1,9 @@
 from collections.abc import Sequence
 
+from dengine._core.node.driver import Driver
 from dengine._core.store.kv import Pin
 
-def page(
-    pin: Pin, of: Sequence[object], part: int, limit: int, max_bytes: int
-) -> tuple[list[object], bytes | None, bool]:
-    """Return the items of a page, the bound that resumes the range, and whether it has ended."""
+def pinned_page(
+    driver: Driver, pin: Pin, id: int, of: Sequence[object], part: int, limit: int, max_bytes: int
+) -> tuple[object, ...]:
+    """Return the fields of a `RowPage` (dengine/_shared/messages.py)."""

@@ -11,7 +11,9 @@ from dengine._core.base.interfaces cimport Item
 from dengine._core.calls.leases cimport item_of
 from dengine._core.node.driver cimport Driver
 from dengine._core.store.kv cimport Pin
+from dengine._core.store.published cimport PIN_SLOTS, Table, store_release
 from dengine._core.store.scan cimport KEYS, PAIRS, VALUES, Scan, scan_of
+from dengine._core.store.tree cimport heap_end
 
 from msgspec import Raw
 
@@ -26,6 +28,7 @@ cdef enum:
     HEAD = 5                    # bytes of a tag and a length
 
 cdef size_t MAX_BYTES = PAGE_BYTES
+cdef uint64_t MAPPED_PIN = 1ULL << 61       # the same as in _shared/handshake.py
 
 
 def state(Driver driver, dict pins):
@@ -64,14 +67,33 @@ def scan(Driver driver, dict pins, list of not None):
 def first_page(Driver driver, dict pins, uint64_t id, of, part, limit, max_bytes):
     """Return `state` and a page. Keep a pin only if that is not the whole range."""
     cdef Pin pinned = driver.core.kv.pin()
-    cdef tuple found = page(pinned, of, part, limit, max_bytes)
-    _, _, is_last = found
+    cdef tuple found = pinned_page(driver, pinned, id, of, part, limit, max_bytes)
+    _, _, is_last = found[:3]
     if not is_last:
         pins[id] = pinned
     return pinned.revision, pinned.count, found
 
 
-cpdef tuple page(Pin pin, list of, uint8_t part, size_t limit, size_t max_bytes):
+cpdef tuple pinned_page(Driver driver, Pin pin, uint64_t id, list of, uint8_t part, size_t limit,
+                        size_t max_bytes):
+    """Return a page, and where to read the next ones if the pin's ID asks for that."""
+    items, bound, is_last = page(pin, of, part, limit, max_bytes)
+    if is_last or not id & MAPPED_PIN or driver.core.table == NULL:
+        return items, bound, is_last
+    return items, bound, is_last, publish(driver.core.table, pin)
+
+
+cdef tuple publish(Table *table, Pin pin):
+    """Let other processes read the pin's tree until it is dropped. Return a PinnedTree."""
+    if pin.slot == NULL:
+        table.last_serial += 1
+        pin.serial = table.last_serial
+        pin.slot = &table.pins[pin.serial % PIN_SLOTS]
+    store_release(pin.slot, pin.serial)
+    return pin.serial, <uint64_t>pin.root, heap_end()
+
+
+cdef tuple page(Pin pin, list of, uint8_t part, size_t limit, size_t max_bytes):
     """Return the items of a page, the bound that resumes the range, and whether it has ended."""
     prefix, start, end, total, reverse = of
     cdef Scan rest = scan_of(pin.root, prefix, start, end, total, reverse, part)

@@ -8,7 +8,7 @@ from posix.mman cimport (MAP_ANONYMOUS, MAP_FAILED, MAP_FIXED, MAP_PRIVATE, MAP_
                          PROT_WRITE, mmap)
 
 from dengine._core.node.driver cimport Driver
-from dengine._core.store.published cimport Table, hold_readers
+from dengine._core.store.published cimport PIN_SLOTS, Table, hold_readers, withdraw
 from dengine._core.store.tree cimport close_heap, heap_address, heap_file, open_heap
 
 import os
@@ -63,6 +63,7 @@ cdef class NodeTable:
         table.never = ~table.mutex[0]
         table.alive = table.mutex[0] if locked else table.never
         table.base = heap_address()
+        table.last_serial = int.from_bytes(os.urandom(7))       # with room to count
         hold_readers(table)
         self.fds = [fd, heap_file()] if locked and heap_file() >= 0 else [fd]
         self.driver = driver
@@ -70,8 +71,11 @@ cdef class NodeTable:
         driver.core.publish(driver.core.io.now_us(driver.core.io.ctx))
 
     def close(self):
+        cdef int slot
         if self.driver is not None:
             hold_readers(self.driver.core.table)
+            for slot in range(PIN_SLOTS):       # `discard_stores` frees even pinned trees
+                withdraw(&self.driver.core.table.pins[slot])
             self.driver.core.table = NULL
             self.driver = None
             os.close(self.fds[0])

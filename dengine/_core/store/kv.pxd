@@ -152,5 +152,7 @@ cdef class Pin:
     cdef readonly size_t count
     cdef KV kv
     cdef uint64_t pinned        # the store's before this pin
+    cdef uint64_t *slot         # NULL unless other processes may read the tree; see published.pxd
+    cdef uint64_t serial
 
     cpdef uint64_t digest(self) except? 0

@@ -10,6 +10,7 @@ from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcmp, memcpy, memmove, memset
 
 from dengine._core.base.interfaces cimport MAX_KEY, MAX_VALUE, unlikely
+from dengine._core.store.published cimport withdraw
 from dengine._core.store.scan cimport PAIRS, Scan, scan_of
 from dengine._core.store.tree cimport (Cursor, allocate, item_bytes, item_drop, item_new, refs_of,
                                        release, tree_drop, tree_hold, tree_insert, tree_next,
@@ -376,6 +377,8 @@ cdef class Pin:
     """An immutable generation of a store. Dropping it frees the memory that only it references."""
 
     def __dealloc__(self):
+        if self.slot != NULL and self.slot[0] == self.serial:
+            withdraw(self.slot)
         if self.root != NULL and self.root == self.kv.root and refs_of(&self.root.refs) == 2:
             # Only the store has these items now, as before the pin.
             self.kv.pinned = max(self.pinned, self.kv.least_pinned)

@@ -14,7 +14,11 @@ cdef extern from "seqlock.h" nogil:
     void end_write(uint64_t *sequence)
     uint64_t begin_read(const uint64_t *sequence)
     bint end_read(const uint64_t *sequence, uint64_t begun)
+    void withdraw(uint64_t *at)
     void copy_once(void *to, const void *source, size_t n)
+
+cdef enum:
+    PIN_SLOTS = 256             # the table must fit in 4 KiB
 
 ctypedef struct Roots:          # addresses are those of the node's process
     uint64_t revision
@@ -46,6 +50,11 @@ ctypedef struct Table:
     uint64_t _padding2[4]
     uint64_t sequence           # guards `roots` and all that they lead to
     Roots roots
+    # A pin that a process scans gets a serial number, which starts at random for each table. While
+    # slot `serial % PIN_SLOTS` contains that number, the node holds the pin, so its tree is intact.
+    # Another pin may take the slot, which only sends the reader to the socket for a page.
+    uint64_t last_serial
+    uint64_t pins[PIN_SLOTS]
 
 
 cdef inline void hold_readers(Table *table) noexcept nogil:

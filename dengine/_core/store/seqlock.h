@@ -33,6 +33,12 @@ static inline int end_read(const uint64_t *at, uint64_t begun) {
     return atomic_load_explicit(SEQUENCE(at), memory_order_relaxed) == begun;
 }
 
+/* Tell readers that the data which `at` guards is about to be freed. `end_read` then fails. */
+static inline void withdraw(uint64_t *at) {
+    atomic_store_explicit(SEQUENCE(at), 0, memory_order_relaxed);
+    atomic_thread_fence(memory_order_release);
+}
+
 /* Copy data that may be changing. The compiler must not load it again once it has been checked. */
 static inline void copy_once(void *to, const void *from, size_t n) {
     memcpy(to, from, n);

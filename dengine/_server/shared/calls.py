@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from dengine._core.calls import leases
 from dengine._core.node import status
 from dengine._core.shared.past import pin_at
-from dengine._core.shared.reads import page
+from dengine._core.shared.reads import pinned_page
 from dengine._local.ranges import Range
 from dengine._local.watches import EngineWatch
 from dengine._model.arguments import CONSISTENCIES
@@ -176,7 +176,10 @@ class Calls:
         limit: int,
         max_bytes: int,
     ) -> object:
-        return self.read_pin(call, id, revision, lambda pin: page(pin, of, part, limit, max_bytes))
+        def read(pin: Pin) -> object:
+            return pinned_page(self.node.driver, pin, id, of, part, limit, max_bytes)
+
+        return self.read_pin(call, id, revision, read)
 
     # ------------------------------------------------------------------ leases, locks and machines
     def do_renew(self, call: Call, ids: list[int]) -> Awaitable[list[int]]:
