@@ -29,8 +29,8 @@ from dengine._core.shared.pool import Pool
 from dengine._shared.handshake import greet
 from tests.support.results import print_result
 
-SIZE = 64 << 20  # so that a length above the largest value's can be within the file
-MAX_ALLOCATION = 17 << 20
+SIZE = 128 << 20  # so that a length above the largest result's can be within the file
+MAX_ALLOCATION = 34 << 20
 BASE, SEQUENCE, EXTENT, END = 41, 48, 50, 58  # words of the table: see store/published.pxd
 MAP_FIXED_NOREPLACE = 0x100000
 HANG_S = 60

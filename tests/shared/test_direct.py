@@ -94,7 +94,8 @@ def test_bad_arguments_are_refused(path):
         db.update({"a": bytes(16 << 20), "b": "1"})
         assert len(db["a"]) == 16 << 20
         assert db.get(bytes(5000)) is db.get("") is None
-        assert [*map(len, db.get_many(["a", "a"]))] == [16 << 20] * 2
+        with paused(node_pid(path)):  # up to its own limit, it needs no request
+            assert [*map(len, db.get_many(["a", "a"]))] == [16 << 20] * 2
         for keys in (["a"] * 3, [b""], [b"b"] * 10_001):
             with pytest.raises(TooLargeError):
                 db.get_many(keys)

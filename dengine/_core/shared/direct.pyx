@@ -13,7 +13,8 @@ from dengine._core.base.fields cimport order_of
 from dengine._core.base.interfaces cimport (EVENTUAL, LINEARIZABLE, MAX_KEY, MAX_VALUE, Item,
                                             likely, unlikely)
 from dengine._core.shared.clock cimport now_us
-from dengine._core.store.kv cimport BUCKET_SLOTS, DIRECTORY_BITS, Bucket, Slot, hash_of
+from dengine._core.store.kv cimport (BUCKET_SLOTS, DIRECTORY_BITS, MAX_VALUES_BYTES, Bucket, Slot,
+                                     hash_of)
 from dengine._core.store.published cimport PIN_SLOTS, begin_read, copy_once, end_read, load_acquire
 from dengine._core.store.scan cimport ENTRIES, KEYS, VALUES, after, lower_of
 from dengine._core.store.tree cimport DEPTH, FANOUT, MAX_COMMON, Node, narrow
@@ -184,9 +185,9 @@ cdef class NodeMemory:
         cdef list found = []
         cdef int _
         for _ in range(ATTEMPTS):
-            if not self.begin(&r, LINEARIZABLE, MAX_VALUE):
+            if not self.begin(&r, LINEARIZABLE, MAX_VALUES_BYTES):
                 break
-            while len(found) < len(keys) and not r.failed:
+            while len(found) < len(keys) and not r.failed and self.is_current(&r):
                 find_group(&r, keys, found)
             if self.is_current(&r):
                 return NotImplemented if r.failed else found

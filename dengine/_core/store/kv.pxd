@@ -28,6 +28,7 @@ cdef enum:
     DIRECTORY_BITS = 23         # the other 9 hash bits select the slot; fits 3 * 10^9 keys
     REGION_BITS = 6             # a region of a bulk load has 64 buckets
     REGION_PENDING = 1024
+    MAX_VALUES_BYTES = 33 << 20     # of one `get_many`, as in a transaction
 
 cdef packed struct Slot:        # packed so that a lookup reads one cache line of the table
     uint32_t hash

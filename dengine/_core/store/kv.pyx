@@ -26,7 +26,6 @@ cdef extern from "native.h" nogil:
 cdef enum:
     GROUP = 32                  # keys whose cache misses overlap in `values`
     TYPICAL_BYTES = 256         # of an item, to prefetch
-    MAX_VALUES_BYTES = 33 << 20     # as in a transaction
 
 
 @cython.final
