@@ -201,6 +201,14 @@ ROUTES: tuple[Route, ...] = (
             "Run a transaction",
             "Whether the comparisons held, and the results of the branch that ran.",
             {JSON: ref("Outcome")},
+            ["consistency"],
+            overrides={
+                "consistency": (
+                    TEXT,
+                    "`lease` or `eventual`, for a transaction without writes. Otherwise it is "
+                    "linearizable, whatever the node's policy.",
+                )
+            },
             body={
                 JSON: fields(
                     closed=True,

@@ -90,8 +90,9 @@ class SharedEngine(AsyncSharedBackend, BaseEngine):
     def _closed_error(self) -> Exception:
         return self._attachment.closed_error()
 
-    def get_many(self, keys: Iterable[Bytes], *, timeout: float | None = None) -> Any:
-        return self._get_many(keys, timeout)  # a future in place of the coroutine: it needs no task
+    def get_many(self, keys: Iterable[Bytes], *, consistency: Consistency | None = None, timeout: float | None = None) -> Any:
+        # A future in place of the coroutine: it needs no task.
+        return self._get_many(keys, consistency or "linearizable", timeout)
 
     def _iterate(
         self,

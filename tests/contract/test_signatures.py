@@ -33,7 +33,7 @@ SIGNATURES = {
     "transact": "function *fence *timeout",
     "lease": "ttl *timeout",
     "machine": "name kind",
-    "get_many": "keys *timeout",
+    "get_many": "keys *consistency *timeout",
     "touch": "key ttl *timeout",
     "typed": "prefix kind *codec",
     "once": "name function kind *codec *ttl",

@@ -12,6 +12,7 @@ import pytest
 import dengine
 from dengine import errors
 from tests.contract.blocking import Blocking, run, unwrapped
+from tests.support.cluster import eventually
 
 
 @dataclass
@@ -34,6 +35,20 @@ def test_get_many(db):
         db.get_many("a")
     with pytest.raises(errors.TooLargeError, match="limit is 10000"):
         db.get_many(["a"] * 10_001)
+
+
+def test_get_many_with_each_consistency(db):
+    def read(consistency):
+        return db.get_many(["a", "missing", "b"], consistency=consistency)
+
+    for consistency in (None, "linearizable", "lease"):
+        value = str(consistency).encode()
+        db.update(a=value, b=value)
+        assert read(consistency) == [value, None, value]
+    eventually("an eventual read catches up", lambda: read("eventual") == [value, None, value], 20)
+    for keys in (["a"], []):
+        with pytest.raises(ValueError, match="consistency must be one of"):
+            db.get_many(keys, consistency="quick")
 
 
 def test_touch_replaces_only_the_ttl(db):

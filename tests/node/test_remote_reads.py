@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from dengine import Client, errors
+from dengine import Client, connect, errors
 from tests.support.cluster import Cluster, eventually, request
 
 pytestmark = pytest.mark.long
@@ -44,3 +44,22 @@ def test_only_a_node_that_has_held_the_data_serves_eventual_reads(tmp_path):
         for path in ("/kv/k", "/kv/k?consistency=eventual", "/kv", "/item/k", "/leases"):
             assert request(empty.http, "GET", path).status == 503, path
             assert request(kept.http, "GET", path).status in (200, 404), path
+        reads = b'{"then": [{"get": {"key": "k"}}]}'
+        assert request(empty.http, "POST", "/txn?consistency=eventual", reads).status == 503
+
+
+def test_get_many_needs_a_leader_unless_it_asks_for_an_eventual_read(tmp_path):
+    settings = {**SETTINGS, "raft.read_consistency.default_policy": "EventualRead"}
+    with Cluster(tmp_path, 3, settings=settings) as cluster:
+        node = cluster.nodes[cluster.wait_leader() % 3 + 1]
+        with Client(f"127.0.0.1:{node.http}") as client, connect(node.data) as attached:
+            client.put("k", "v")
+            cluster.kill(*(i for i in cluster.nodes if i != node.id))
+            for db in (client, attached):
+                assert db.get_many(["k"], consistency="eventual") == [b"v"]
+                for consistency in (None, "lease"):
+                    with pytest.raises(errors.UnavailableError):
+                        db.get_many(["k"], consistency=consistency, timeout=0.3)
+        reads = b'{"then": [{"get": {"key": "k"}}]}'
+        for query, status in (("x=1&consistency=eventual", 200), ("consistency=quick", 503)):
+            assert request(node.http, "POST", f"/txn?{query}", reads).status == status

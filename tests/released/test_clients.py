@@ -1,7 +1,10 @@
 """Clients and proxy files of one version, with the nodes of another."""
 
+import asyncio
+
 import pytest
 
+import dengine
 from tests.released import versions
 from tests.support.proxies import proxies, proxy
 
@@ -45,6 +48,21 @@ def test_client_with_the_nodes_of_another_version(tmp_path, old, old_nodes):
         leader = cluster.wait_leader()
         ports = [cluster.nodes[i].http for i in sorted(cluster.nodes, key=leader.__eq__)]
         run(versions.THIS if old_nodes else old, *ports)
+
+
+def test_get_many_with_a_consistency_on_older_nodes(tmp_path, old):
+    async def read(consistency):
+        async with dengine.AsyncClient(address, timeout=20) as client:
+            return await client.get_many(["k", "missing"], consistency=consistency)
+
+    with versions.Mixed(tmp_path, dict.fromkeys((1, 2, 3), old)) as cluster:
+        address = f"127.0.0.1:{cluster.nodes[cluster.wait_leader() % 3 + 1].http}"
+        with dengine.Client(address, timeout=20) as client:
+            for consistency in ("linearizable", "lease", "eventual"):
+                client.put("k", consistency)
+                expected = [consistency.encode(), None]
+                assert client.get_many(["k", "missing"], consistency=consistency) == expected
+                assert asyncio.run(read(consistency)) == expected
 
 
 @proxies

@@ -81,6 +81,13 @@ def test_release_attaches_to_the_helper_of_a_new_store(tmp_path, release):
         new()
 
 
+@pytest.mark.parametrize("release", versions.releases(since=4))
+def test_get_many_with_a_consistency_on_an_older_helper(tmp_path, release):
+    with user(versions.RELEASED[release], tmp_path), dengine.connect(tmp_path) as db:
+        for consistency in ("linearizable", "lease", "eventual"):
+            assert db.get_many(["k/0001", "missing"], consistency=consistency) == [b"1", None]
+
+
 @pytest.mark.parametrize("release", versions.releases(since=5))
 def test_running_process_restarts_its_helper_after_an_upgrade(tmp_path, release):
     """The process keeps the modules of its release, and finds this version's on disk."""

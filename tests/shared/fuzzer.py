@@ -142,7 +142,7 @@ def read(store, rng):
     if (kind := rng.randrange(4)) == 0:
         return store.get(key)
     if kind == 1:
-        return store._get_many(rng.choices(KEYS, k=40), None)
+        return store._get_many(rng.choices(KEYS, k=40), "linearizable", None)
     of = key[: rng.choice([0, 2, 5, 84])], rng.choice([b"", key]), b"", rng.choice([None, 10])
     if (rows := store._direct_range((*of, kind == 3), rng.randrange(4), None, None)) is None:
         raise NeedsNode
@@ -155,7 +155,7 @@ def fuzz(rounds, seed):
     store._attach(NoNode(), True, 1, "linearizable")
     node = store._attachment.node = NodeMemory(table, True)
     node.map(heap)
-    assert None not in store._get_many(KEYS, None)
+    assert None not in store._get_many(KEYS, "linearizable", None)
     add_guard_pages()
     active, outcomes = FORK.Semaphore(0), Counter()
     other = FORK.Process(target=keep_changing, args=(memory, seed, active), daemon=True)

@@ -171,9 +171,9 @@ cdef class LocalStore(WriteCalls):
         check_usable(self)
         return self.core.kv.revision
 
-    def _get_many(self, keys, timeout):
+    def _get_many(self, keys, consistency, timeout):
         cdef list names = check_keys(keys)
-        check_read(None, timeout)
+        check_read(consistency, timeout)
         check_usable(self)
         return self.core.kv.values(names)
 

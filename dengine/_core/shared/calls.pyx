@@ -136,12 +136,13 @@ cdef class SharedCalls(WriteCalls):
             found = new_tuple(Entry, (found, r.mod_revision, r.roots.revision))
         return self._finished(found)
 
-    def _get_many(self, keys, timeout):
+    def _get_many(self, keys, consistency, timeout):
+        cdef uint8_t policy = parse_policy(consistency)
         cdef list names = keys[:] if is_key_list(keys) else check_keys(keys)    # `memory` may yield
         check_timeout(timeout)
-        found = self.memory(1 + len(names)).values(names)
+        found = self.memory(1 + len(names)).values(names, policy)
         if found is NotImplemented:
-            return self._call("get_many", names, consistency="linearizable", timeout=timeout)
+            return self._call("get_many", names, consistency=consistency, timeout=timeout)
         return self._finished(found)
 
     def _read(self, bytes key not None, uint64_t pin, timeout):

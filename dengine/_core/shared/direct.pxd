@@ -39,7 +39,7 @@ cdef class NodeMemory:
 
     # Return the value or None. `r` then has the revisions.
     cdef object value(self, Reading *r, bytes key, uint8_t policy)
-    cdef object values(self, list keys)
+    cdef object values(self, list keys, uint8_t policy)
     # Return a whole range of at most one page, as `Scan.take` would.
     cdef object rows(self, Reading *r, tuple of, uint8_t part, uint8_t policy)
     # Return the first page of a range of a PinnedTree, as `page` in reads.pyx would.

@@ -10,8 +10,7 @@ from posix.resource cimport RLIM_INFINITY, RLIMIT_AS, getrlimit, rlimit
 from posix.stat cimport fstat, struct_stat
 
 from dengine._core.base.fields cimport order_of
-from dengine._core.base.interfaces cimport (EVENTUAL, LINEARIZABLE, MAX_KEY, MAX_VALUE, Item,
-                                            likely, unlikely)
+from dengine._core.base.interfaces cimport EVENTUAL, MAX_KEY, MAX_VALUE, Item, likely, unlikely
 from dengine._core.shared.clock cimport now_us
 from dengine._core.store.kv cimport (BUCKET_SLOTS, DIRECTORY_BITS, MAX_VALUES_BYTES, Bucket, Slot,
                                      hash_of)
@@ -180,12 +179,12 @@ cdef class NodeMemory:
                 return NotImplemented if r.failed else found
         return NotImplemented
 
-    cdef object values(self, list keys):
+    cdef object values(self, list keys, uint8_t policy):
         cdef Reading r
         cdef list found = []
         cdef int _
         for _ in range(ATTEMPTS):
-            if not self.begin(&r, LINEARIZABLE, MAX_VALUES_BYTES):
+            if not self.begin(&r, policy, MAX_VALUES_BYTES):
                 break
             while len(found) < len(keys) and not r.failed and self.is_current(&r):
                 find_group(&r, keys, found)

@@ -56,7 +56,7 @@ class AsyncBackend(ABC):
     ) -> Awaitable[Item | None]: ...
     @abstractmethod
     def _get_many(
-        self, keys: Iterable[Bytes], timeout: float | None
+        self, keys: Iterable[Bytes], consistency: Consistency, timeout: float | None
     ) -> Awaitable[list[bytes | None]]: ...
     @abstractmethod
     def _iterate(

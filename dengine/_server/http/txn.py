@@ -21,6 +21,7 @@ from dengine._core.store.txn_builder import (
     check_puts,
     with_idempotency_key,
 )
+from dengine._model.arguments import CONSISTENCIES
 from dengine._model.outcomes import OUTCOMES, sentence
 from dengine._recipes.deletions import delete_in_chunks
 from dengine._security.permissions import authorize, authorize_txn, restricted
@@ -40,9 +41,14 @@ from dengine.errors import Error, RequestError, TooLargeError
 
 if TYPE_CHECKING:
     from dengine._model.outcomes import Operations
+    from dengine._model.types import Consistency
     from dengine.config._schema import Limits
 
 BOUNDS = ("prefix", "start", "end", "limit")
+USUAL_QUERIES: dict[str, Consistency] = {  # quicker than `parse_query`
+    "": "linearizable",
+    **{f"consistency={name}": name for name in CONSISTENCIES},
+}
 
 
 class Transactions:
@@ -55,15 +61,16 @@ class Transactions:
     async def __call__(self, request: Request) -> Response:
         try:
             check_conditions(request, "put the condition in `compare` instead")
-            if request.query:
-                check_query(request.query)
+            consistency = USUAL_QUERIES.get(request.query) or parse_query(request.query)
             # A batch is decoded faster, and the trip to a thread would take half as long again.
             if len(request.body) <= INLINE_BYTES * (4 if request.body.startswith(PUTS) else 1):
                 then, otherwise, command = self.parse(request)
             else:
                 then, otherwise, command = await asyncio.to_thread(self.parse, request)
-            run = read if is_read_only(command) else commit
-            result = await run(self.engine, request, command)
+            if is_read_only(command):
+                result = await read(self.engine, request, command, consistency)
+            else:
+                result = await commit(self.engine, request, command)
         except Error as error:
             if isinstance(error, TooLargeError) and error.outcome not in OUTCOMES:
                 return problem_response(f"{sentence(str(error))}.", "transaction_too_large", 413)
@@ -127,9 +134,13 @@ class Deletions:
         )
 
 
-def check_query(query: str) -> None:
-    """Raise RequestError for the options of a single write, rather than silently ignoring them."""
-    names = parse_qs(query).keys()
+def parse_query(query: str) -> Consistency:
+    """Return the consistency for a read-only transaction. An unknown one means the strongest.
+
+    Raise RequestError for the options of a single write, rather than silently ignoring them.
+    """
+    parameters = parse_qs(query)
+    names = parameters.keys()
     if names & {"lock", "token"}:
         raise RequestError(
             "a transaction does not accept lock and token in its query; "
@@ -139,6 +150,8 @@ def check_query(query: str) -> None:
         raise RequestError(
             "a transaction does not accept ttl and lease in its query; add them to each put instead"
         )
+    given = parameters.get("consistency")
+    return next((name for name in CONSISTENCIES if given == [name]), "linearizable")
 
 
 def check_conditions(request: Request, instead: str) -> None:
@@ -148,10 +161,10 @@ def check_conditions(request: Request, instead: str) -> None:
             raise RequestError(f"{name.title()} applies only to a single key; {instead}")
 
 
-async def read(engine: EngineBase, request: Request, command: bytes) -> TxnResult:
+async def read(engine: EngineBase, request: Request, command: bytes, consistency: Consistency) -> TxnResult:
     """Run a read-only transaction. Unlike a write, it can wait for memory when its turn comes."""
     idempotency_key(request)  # a retry reads again, but the key must be valid
-    await engine._pin(consistency="linearizable")
+    await engine._pin(consistency=consistency)
     kv = engine._driver.core.kv
     hold = current_hold()
     hold.reserve(estimate_results(kv, command))

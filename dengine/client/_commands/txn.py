@@ -22,7 +22,7 @@ from dengine._model.arguments import (
     seconds,
 )
 from dengine._model.outcomes import Operations, Outcome, conflict, fence_error
-from dengine._model.types import Bytes, Entry
+from dengine._model.types import Bytes, Consistency, Entry
 from dengine._recipes.locks import WAITERS, failed_comparison
 from dengine.client._commands import kv
 from dengine.client._commands.kv import Request, idempotency_header
@@ -84,7 +84,7 @@ def operation_names(txn: object) -> set[str]:
     return names
 
 
-def get_many(keys: list[bytes]) -> Request[list[bytes | None]]:
+def get_many(keys: list[bytes], consistency: Consistency) -> Request[list[bytes | None]]:
     def values(response: Response) -> list[bytes | None]:
         rows = messages().decode_reads(response.body).results
         if len(rows) != len(keys):
@@ -92,7 +92,11 @@ def get_many(keys: list[bytes]) -> Request[list[bytes | None]]:
         return [row and (row.value_base64 or row.value.encode()) for row in rows]
 
     reads = [{"get": {"key": k.decode()} if k.isascii() else field("key", k)} for k in keys]
-    return post(messages().encode({"then": reads}), values, needs_results=True, reads_only=True)
+    read = post(messages().encode({"then": reads}), values, needs_results=True, reads_only=True)
+    if consistency != "linearizable":  # nodes before 0.7 ignore the parameter
+        read.path += "?consistency=" + consistency
+        read.is_eventual = consistency == "eventual"
+    return read
 
 
 def add(key: Bytes, n: int, ttl: Duration | None) -> Request[int]:
