@@ -129,7 +129,11 @@ class AsyncDatabase(AsyncLeaseBackend):
         return self._item(key, consistency, timeout)
 
     async def get_many(
-        self, keys: Iterable[Bytes], *, consistency: Consistency | None = None, timeout: float | None = None
+        self,
+        keys: Iterable[Bytes],
+        *,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
     ) -> list[bytes | None]:
         """Return the values of several keys at one revision, with None for a missing key.
 

@@ -125,16 +125,22 @@ class Database(DictOperations):
         return self._item(key, consistency, timeout)
 
     def get_many(
-        self, keys: Iterable[Bytes], *, timeout: float | None = None
+        self,
+        keys: Iterable[Bytes],
+        *,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
     ) -> list[bytes | None]:
         """Return the values of several keys at one revision, with None for a missing key.
 
         The limits of a transaction apply: 10,000 keys and 33 MiB.
 
         Args:
+            consistency: As in `get`, but the default is "linearizable" whatever the node's setting.
+                Over HTTP, nodes before 0.7 always read linearizably.
             timeout: As in `get`.
         """
-        return self._get_many(keys, timeout)
+        return self._get_many(keys, consistency or "linearizable", timeout)
 
     def put(
         self,

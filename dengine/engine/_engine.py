@@ -293,7 +293,9 @@ class Engine(EngineBase, BaseEngine):
     ) -> Awaitable[Item | None]:
         return awaited_item(leases.item(self, key, consistency=consistency, timeout=timeout))
 
-    async def _get_many(self, keys: Iterable[Bytes], consistency: Consistency, timeout: float | None) -> list[bytes | None]:
+    async def _get_many(
+        self, keys: Iterable[Bytes], consistency: Consistency, timeout: float | None
+    ) -> list[bytes | None]:
         return many.from_pin(await self._pin(consistency=consistency, timeout=timeout), keys)
 
     def _iterate(

@@ -90,7 +90,13 @@ class SharedEngine(AsyncSharedBackend, BaseEngine):
     def _closed_error(self) -> Exception:
         return self._attachment.closed_error()
 
-    def get_many(self, keys: Iterable[Bytes], *, consistency: Consistency | None = None, timeout: float | None = None) -> Any:
+    def get_many(
+        self,
+        keys: Iterable[Bytes],
+        *,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> Any:
         # A future in place of the coroutine: it needs no task.
         return self._get_many(keys, consistency or "linearizable", timeout)
 

@@ -1978,4 +1978,19 @@ MUTANTS = {
         "Clients",
         ("tests/client/test_simulated.py::test_lookup_that_cannot_start_is_an_outage",),
     ),
+    1440: Mutant(
+        "a scan does not check that the node still holds its pin",
+        "Shared stores",
+        ("tests/shared/test_scans.py",),
+    ),
+    1441: Mutant(
+        "a scan reads the pin of a dead node",
+        "Shared stores",
+        ("tests/shared/test_scans.py::test_only_a_pin_that_the_node_holds_is_read",),
+    ),
+    1442: Mutant(
+        "a node drops a pin without telling its readers",
+        "Shared stores",
+        ("tests/shared/test_scans.py::test_only_a_pin_that_the_node_holds_is_read",),
+    ),
 }

@@ -32,6 +32,8 @@ from tests.support.results import print_result
 SIZE = 128 << 20  # so that a length above the largest result's can be within the file
 MAX_ALLOCATION = 34 << 20
 BASE, SEQUENCE, EXTENT, END = 41, 48, 50, 58  # words of the table: see store/published.pxd
+TREE, PINS = END - 3, END + 1
+SERIAL = 1  # of a pin that stays published
 MAP_FIXED_NOREPLACE = 0x100000
 HANG_S = 60
 KEYS = [b"%s/%04d" % (stem, i) for stem in (b"a", b"long" * 20) for i in range(700)]
@@ -70,6 +72,7 @@ class Memory:
         self.table = np.frombuffer(mmap.mmap(table, 0), np.uint64)
         self.store = np.frombuffer(mmap.mmap(store, 0), np.uint8)
         self.table[EXTENT], self.table[END - 1] = SIZE, 0  # every lease is looked up
+        self.table[PINS + SERIAL] = SERIAL
         self.base, self.roots = int(self.table[BASE]), self.table.copy()
         self.intact = self.store[: 4 << 20].copy()
         self.pointers = [  # those of the hash table are not aligned
@@ -137,14 +140,22 @@ def add_guard_pages():
     raise AssertionError("the store is not mapped")
 
 
-def read(store, rng):
+def read(store, memory, rng):
     key = rng.choice(KEYS) + rng.choice([b""] * 5 + [b"?"])
     if (kind := rng.randrange(4)) == 0:
         return store.get(key)
     if kind == 1:
         return store._get_many(rng.choices(KEYS, k=40), "linearizable", None)
     of = key[: rng.choice([0, 2, 5, 84])], rng.choice([b"", key]), b"", rng.choice([None, 10])
-    if (rows := store._direct_range((*of, kind == 3), rng.randrange(4), None, None)) is None:
+    of = (*of, rng.random() < 0.5)
+    part = rng.randrange(4)
+    if kind == 2:
+        rows = store._direct_range(of, part, None, None)
+    else:
+        tree = SERIAL, int(memory.table[TREE]), int(memory.table[EXTENT])
+        limit = rng.choice([1, 100, 5000])
+        rows = store._direct_page(tree, of, part, limit, rng.choice([0, 10_000, 1 << 20]))
+    if rows is None:
         raise NeedsNode
     return rows
 
@@ -156,6 +167,8 @@ def fuzz(rounds, seed):
     node = store._attachment.node = NodeMemory(table, True)
     node.map(heap)
     assert None not in store._get_many(KEYS, "linearizable", None)
+    tree = SERIAL, int(memory.table[TREE]), SIZE
+    assert store._direct_page(tree, (b"", b"", b"", None, False), 0, 9, 999)[0] == KEYS[:9]
     add_guard_pages()
     active, outcomes = FORK.Semaphore(0), Counter()
     other = FORK.Process(target=keep_changing, args=(memory, seed, active), daemon=True)
@@ -170,7 +183,7 @@ def fuzz(rounds, seed):
             active.release()
         for _ in range(100):
             try:
-                read(store, rng)
+                read(store, memory, rng)
                 outcomes["answered"] += 1
             except NeedsNode:
                 outcomes["refused"] += 1

@@ -55,8 +55,8 @@ def read_in_txn(key, *session):
 
 
 class Wire:
-    def __init__(self, path):
-        welcome = greet(str(path), os.urandom(16), lambda: None)
+    def __init__(self, path, handle=None):
+        welcome = greet(str(path), handle or os.urandom(16), lambda: None)
         welcome.close_files()
         self.socket = socket.socket(fileno=welcome.fd)
         self.socket.settimeout(WAIT_S)

@@ -43,7 +43,9 @@ class LocalStore:
         A subclass sets `_ticking`, then calls `_tick` every 100 ms until it returns False.
         """
     def _take_loaded(self, driver: Driver) -> None: ...
-    def _get_many(self, keys: Iterable[Bytes], consistency: str, timeout: float | None) -> list[bytes | None]: ...
+    def _get_many(
+        self, keys: Iterable[Bytes], consistency: str, timeout: float | None
+    ) -> list[bytes | None]: ...
     def _disable(self) -> None:
         """Reject all later calls."""
     def _after_fork(self) -> None:

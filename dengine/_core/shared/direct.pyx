@@ -234,7 +234,7 @@ cdef class NodeMemory:
         walk.high = key_of(high)
         walk.items = items
         walk.limit = limit + 1                  # shows whether another page follows
-        if self.memory == NULL or limit == 0 or not self.holds_pin(serial):
+        if self.memory == NULL or limit == 0:
             return NotImplemented
         if not self.prepare(&r, max_bytes + MAX_VALUE + 2 * MAX_KEY):   # the last row, the bound
             return NotImplemented

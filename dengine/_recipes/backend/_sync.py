@@ -56,7 +56,9 @@ class Backend(ABC):
         self, key: Bytes, consistency: Consistency | None, timeout: float | None
     ) -> Item | None: ...
     @abstractmethod
-    def _get_many(self, keys: Iterable[Bytes], timeout: float | None) -> list[bytes | None]: ...
+    def _get_many(
+        self, keys: Iterable[Bytes], consistency: Consistency, timeout: float | None
+    ) -> list[bytes | None]: ...
     @abstractmethod
     def _iterate(
         self,

@@ -161,7 +161,9 @@ def check_conditions(request: Request, instead: str) -> None:
             raise RequestError(f"{name.title()} applies only to a single key; {instead}")
 
 
-async def read(engine: EngineBase, request: Request, command: bytes, consistency: Consistency) -> TxnResult:
+async def read(
+    engine: EngineBase, request: Request, command: bytes, consistency: Consistency
+) -> TxnResult:
     """Run a read-only transaction. Unlike a write, it can wait for memory when its turn comes."""
     idempotency_key(request)  # a retry reads again, but the key must be valid
     await engine._pin(consistency=consistency)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from dengine import errors
 from dengine._api._sync import Database
-from dengine._model.arguments import RangeArguments, check_keys
+from dengine._model.arguments import RangeArguments, check_consistency, check_keys
 from dengine._model.outcomes import failure
 from dengine._model.types import Bytes, Consistency, Entry, Item, Page
 from dengine._recipes.backend import LOCK_VERSION, QueuePosition, RangePart, WatchedKeys, Writes
@@ -105,10 +105,13 @@ class HttpBackend(BaseClient, Database):
     ) -> Item | None:
         return self._request(leases.item(key, consistency), timeout)
 
-    def _get_many(self, keys: Iterable[Bytes], timeout: float | None) -> list[bytes | None]:
+    def _get_many(
+        self, keys: Iterable[Bytes], consistency: Consistency, timeout: float | None
+    ) -> list[bytes | None]:
         names = check_keys(keys)
+        check_consistency(consistency)
         if names and self.txn.__module__.startswith("dengine."):  # no subclass has overridden it
-            return self._request(txn.get_many(names), timeout)
+            return self._request(txn.get_many(names, consistency), timeout)
         return self._get_many_by_txn(names, timeout)
 
     def _get_many_by_txn(self, keys: list[bytes], timeout: float | None) -> list[bytes | None]:
