@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from dengine._model.arguments import Fence
 from dengine._model.types import (
@@ -28,18 +28,21 @@ from dengine.client._commands.watch import WatchState
 from dengine.client._connection import Connection, ResponseStream
 from dengine.client._coroutines import Coroutines
 from dengine.client._mixins import prefer_mixins
-from dengine.client._retry import MAX_TIMEOUT_S
-from dengine.errors import Error, OverloadedError, RequestError
+from dengine.client._slots import Slots
+from dengine.errors import Error, RequestError
 
 LIMITS_CACHE_S = 60.0  # how long the nodes' size limits are cached
 T = TypeVar("T")
 
 
-class Slots(NamedTuple):
-    """Limits the concurrent requests of one event loop."""
+class LoopState:
+    """What a client keeps for the event loop that uses it."""
 
-    calls: asyncio.Semaphore
-    leases: asyncio.Semaphore  # for leases and locks, which must not wait behind slow calls
+    def __init__(self, loop: asyncio.AbstractEventLoop, max_calls: int) -> None:
+        self.loop = loop
+        self.calls = Slots(max_calls)
+        self.leases = Slots(max_calls)  # for leases and locks, which must not wait behind calls
+        self.responses = Responses(loop)
 
 
 @public
@@ -69,8 +72,7 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
             raise ValueError(f"max_calls must be at least 1, not {max_calls}")
         self._max_calls = max_calls
         self._renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer] = {}
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._responses: Responses | None = None
+        self._last_loop_state: LoopState | None = None
         self._known_limits = DEFAULTS
         self._limits_expire = 0.0
         # Last, because this registers the client with the fork handler.
@@ -91,9 +93,9 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
         self._close()
 
     def _after_fork(self) -> None:
-        if self._responses is not None:
-            self._responses.close_selector()
-        self._loop = self._responses = None
+        if self._last_loop_state is not None:
+            self._last_loop_state.responses.close_selector()
+        self._last_loop_state = None
         super()._after_fork()
 
     # ------------------------------------------------------------------------------------ backend
@@ -142,14 +144,12 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
     ) -> T:
         """Send a request within `max_calls`. Leases have their own quota; renewals bypass both."""
         seconds = self._timeout if timeout is None else self._seconds(timeout)
-        quotas = self._loop_slots()
-        slots = quotas.leases if for_lease else quotas.calls
-        if slots.locked():
-            seconds -= await self._wait_for_slot(slots, seconds)
-        else:
-            await slots.acquire()  # does not suspend
+        state = self._loop_state()
+        slots = state.leases if for_lease else state.calls
+        if not slots.take():
+            seconds -= await slots.wait(seconds)
         try:
-            return await self._drive(request, seconds)
+            return await self._drive(request, seconds, state)
         finally:
             slots.release()
 
@@ -163,33 +163,16 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
     def _request_for_lease(self, request: Request[T], timeout: float | None) -> Awaitable[T]:
         return self._request(request, timeout, for_lease=True)
 
-    def _loop_slots(self) -> Slots:
-        """Return the semaphores for the running loop, creating new ones if the loop has changed."""
+    def _loop_state(self) -> LoopState:
+        """Return the state for the running loop, which is new if the loop has changed."""
         loop = asyncio.get_running_loop()
-        if self._loop is not loop:
-            calls = asyncio.Semaphore(self._max_calls)
-            leases = asyncio.Semaphore(self._max_calls)
-            self._slots = Slots(calls, leases)
-            self._loop = loop
-        return self._slots
+        state = self._last_loop_state
+        if state is None or state.loop is not loop:
+            state = self._last_loop_state = LoopState(loop, self._max_calls)
+        return state
 
-    async def _wait_for_slot(self, slots: asyncio.Semaphore, seconds: float) -> float:
-        """Wait for a free slot and return how long that took."""
-        started = monotonic()
-        try:
-            async with asyncio.timeout(min(seconds, MAX_TIMEOUT_S)):
-                await slots.acquire()
-        except TimeoutError:
-            raise OverloadedError(
-                f"this client had {self._max_calls} other calls in flight for {seconds:g} s: "
-                "nothing was changed; retry later, or raise max_calls"
-            ) from None
-        return monotonic() - started
-
-    async def _drive(self, request: Request[T], timeout: float) -> T:
-        responses = self._responses
-        if responses is None or responses.loop is not asyncio.get_running_loop():
-            responses = self._responses = Responses(asyncio.get_running_loop())
+    async def _drive(self, request: Request[T], timeout: float, state: LoopState | None = None) -> T:
+        responses = (state or self._loop_state()).responses
         results: list[T] = []
         steps = self._steps(request, timeout, results)
         try:

@@ -27,19 +27,19 @@ async def ready(readers: Collection[int], writers: Collection[int], seconds: flo
     """Wait up to `seconds` for any of the descriptors, and return whether one became ready."""
     loop = asyncio.get_running_loop()
     future: asyncio.Future[bool] = loop.create_future()
-    timer = loop.call_later(min(seconds, MAX_TIMER_S), _set_result, future, False)
+    timer = loop.call_later(min(seconds, MAX_TIMER_S), set_result, future, False)
     try:
         try:
             for fd in readers:
-                loop.add_reader(fd, _set_result, future, True)
+                loop.add_reader(fd, set_result, future, True)
         except NotImplementedError:  # the default loop on Windows
             watched = readers, writers
             readers = writers = ()  # the loop has none to remove
         else:
             for fd in writers:
-                loop.add_writer(fd, _set_result, future, True)
+                loop.add_writer(fd, set_result, future, True)
             return await future
-        with polled(*watched, partial(loop.call_soon_threadsafe, _set_result, future, True)):
+        with polled(*watched, partial(loop.call_soon_threadsafe, set_result, future, True)):
             return await future
     finally:
         timer.cancel()
@@ -120,7 +120,7 @@ class Responses:
     def expire(self, overdue: list[asyncio.Future[bool]]) -> None:
         """End the waits that began before the previous call of this method."""
         for future in overdue:
-            _set_result(future, False)
+            set_result(future, False)
         self.timer = self.loop.call_later(FIRST_WAIT_S / 2, self.expire, [*self.waiters.values()])
 
     def close(self) -> None:
@@ -137,6 +137,6 @@ class Responses:
             selector.close()
 
 
-def _set_result(future: asyncio.Future[bool], result: bool) -> None:
+def set_result(future: asyncio.Future[bool], result: bool) -> None:
     if not future.done():
         future.set_result(result)

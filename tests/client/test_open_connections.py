@@ -195,7 +195,7 @@ def test_cancellation_at_every_step(url, uv):
                     for task, key in zip(tasks, keys, strict=True)
                 )
             assert await asyncio.gather(*map(client.get, keys)) == keys
-            assert client._loop_slots().calls._value == 4
+            assert client._loop_state().calls.taken == 0
         assert open_files() <= before
 
     run(main(), uv)

@@ -586,7 +586,7 @@ def test_lock_requests_grow_linearly_with_the_waiters(tmp_path, monkeypatch):
     monkeypatch.setattr(
         AsyncClient,
         "_drive",
-        lambda self, wanted, timeout: (paths.append(wanted.path), drive(self, wanted, timeout))[1],
+        lambda self, wanted, *more: (paths.append(wanted.path), drive(self, wanted, *more))[1],
     )
 
     async def main(url):
@@ -609,7 +609,7 @@ def test_lock_requests_grow_linearly_with_the_waiters(tmp_path, monkeypatch):
 def test_renewals_do_not_wait_for_other_calls(url):
     async def main():
         async with AsyncClient(url, max_calls=1) as client:
-            await client._loop_slots().calls.acquire()  # simulate a slow call
+            assert client._loop_state().calls.take()  # simulate a slow call
             async with client.lease(1) as lease:
                 granted = lease._sent
                 await until("the lease is renewed", lambda: lease._sent > granted)
