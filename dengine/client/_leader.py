@@ -125,6 +125,8 @@ class LeaderSearch:
 
     def ask(self, address: Address, confirmed: float, probes: list[Connection[Address]]) -> None:
         """Send a probe. `confirmed` is when the address was last known to belong to its name."""
+        if address not in address.endpoint.addresses:  # a lookup has dropped it, and its pool
+            return
         now = self.now()
         if not address.endpoint.is_name or now < confirmed + CURRENT_S:
             with suppress(TransportError):
