@@ -326,7 +326,7 @@ ROUTES: tuple[Route, ...] = (
         Operation(
             "getLimits",
             "Read this node's size limits",
-            "The limits and the cluster version.",
+            "The limits, the cluster version and the default read consistency.",
             {JSON: ref("NodeLimits")},
         ),
     ),

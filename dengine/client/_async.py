@@ -5,11 +5,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-from dengine._model.arguments import Fence
+from dengine._model.arguments import Fence, check_consistency, check_key
 from dengine._model.types import (
     Bytes,
+    Consistency,
     Event,
     Write,
     public,
@@ -17,17 +19,21 @@ from dengine._model.types import (
 from dengine._recipes.async_leases import AsyncRenewer
 from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch
 from dengine._system.clock import monotonic
+from dengine.client import _tracing
 from dengine.client._async_wait import Responses, readable, ready
 from dengine.client._auth import File
 from dengine.client._backend._async import AsyncHttpBackend
 from dengine.client._base import BaseClientWatch
+from dengine.client._commands import kv
 from dengine.client._commands.batch import DEFAULTS, LIMITS, AsyncClientBatch, Limits
 from dengine.client._commands.kv import Request
 from dengine.client._commands.ranges import Rows
 from dengine.client._commands.watch import WatchState
 from dengine.client._connection import Connection, ResponseStream
 from dengine.client._coroutines import Coroutines
+from dengine.client._groups import MIN_GETS, MIN_TIMEOUT_S, UNREAD, GetGroups, Result
 from dengine.client._mixins import prefer_mixins
+from dengine.client._retry import FIRST_WAIT_S
 from dengine.client._slots import Slots
 from dengine.errors import Error, RequestError
 
@@ -43,6 +49,7 @@ class LoopState:
         self.calls = Slots(max_calls)
         self.leases = Slots(max_calls)  # for leases and locks, which must not wait behind calls
         self.responses = Responses(loop)
+        self.groups = GetGroups(loop)
 
 
 @public
@@ -99,6 +106,34 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
         super()._after_fork()
 
     # ------------------------------------------------------------------------------------ backend
+    async def _get(
+        self, key: Bytes, default: T, consistency: Consistency | None, timeout: float | None
+    ) -> bytes | T:
+        """Like `_request`, except that a busy client first tries to read the key in a group."""
+        name = check_key(key)
+        check_consistency(consistency)
+        seconds = self._timeout if timeout is None else self._seconds(timeout)
+        state = self._loop_state()
+        if not state.calls.take():
+            seconds -= await state.calls.wait(seconds)
+        try:
+            value: Result = UNREAD
+            if (
+                state.calls.taken >= MIN_GETS
+                and not state.groups.pause
+                and seconds >= MIN_TIMEOUT_S
+                and not _tracing.is_active()  # each call has a span of its own
+            ):
+                started = monotonic()
+                value = await state.groups.read(name, consistency, self._attempt)
+                seconds -= min(monotonic() - started, FIRST_WAIT_S)  # more: the loop was blocked
+            if value is UNREAD:
+                value = await self._drive(kv.get(name, None, consistency), seconds, state)
+        finally:
+            state.calls.release()
+        state.groups.record(value)
+        return default if value is None else value
+
     def _batch(
         self, if_revisions: Mapping[Bytes, int] | None, fence: Fence | None, timeout: float | None
     ) -> AsyncBatch:
@@ -171,7 +206,9 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
             state = self._last_loop_state = LoopState(loop, self._max_calls)
         return state
 
-    async def _drive(self, request: Request[T], timeout: float, state: LoopState | None = None) -> T:
+    async def _drive(
+        self, request: Request[T], timeout: float, state: LoopState | None = None
+    ) -> T:
         responses = (state or self._loop_state()).responses
         results: list[T] = []
         steps = self._steps(request, timeout, results)
@@ -182,6 +219,25 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
             steps.close()
             raise
         return results[0]
+
+    async def _attempt(self, request: Request[T]) -> T | None:
+        """Return the result of a read, or None if it fails or takes more than FIRST_WAIT_S.
+
+        Unlike a short timeout, giving up does not count against the node.
+        """
+        responses = self._loop_state().responses
+        end = monotonic() + FIRST_WAIT_S
+        results: list[T] = []
+        with suppress(Error), closing(self._steps(request, MIN_TIMEOUT_S, results)) as steps:
+            for step in steps:
+                if (left := end - monotonic()) <= 0:
+                    break
+                if isinstance(step, Connection):
+                    await responses.wait(step)
+                else:
+                    readers, writers, seconds = step
+                    await ready(readers, writers, min(seconds, left))
+        return results[0] if results else None
 
 
 class AsyncItems(AsyncRangeIterator[T]):

@@ -32,6 +32,7 @@ class Cluster:
         self.world, self.name, self.leader = world, name, 1
         self.applied = Counter()  # by path
         self.keys = {}  # until when each is remembered
+        self.transactions = 0
 
     def apply(self, path, key):
         if self.keys.get(key, 0) <= self.world.time:
@@ -58,6 +59,9 @@ class Node:
         elif path == "/leader":
             role = {"id": self.id, "is_leader": self.id == cluster.leader, "consistency": "lease"}
             reply(response(200, role | {"leader_process": f"{cluster.name} {cluster.leader}"}))
+        elif path == "/limits":
+            limits = {"key_bytes": 4096, "consistency": "linearizable"}
+            reply(response(200, limits, Dengine_Revision=1))
         elif fault == "no leader":
             world.later(5.0, reply, response(503, {"code": "not_proposed"}))
         elif fault == "busy":
@@ -69,6 +73,10 @@ class Node:
                 cluster.apply(path, request.partition(b"Idempotency-Key: ")[2][:32])
             number = path.rpartition("/kv/")[2]
             body = {"revision": int(number)} if method == "PUT" else number.encode()
+            if path == "/txn":
+                cluster.transactions += 1
+                reads = json.loads(request.partition(b"\r\n\r\n")[2])["then"]
+                body = {"results": [{"value": each["get"]["key"]} for each in reads]}
             result = response(200, body, Dengine_Revision=1)
             if fault == "unknown":
                 result = response(504, {"code": "outcome_unknown"})
@@ -201,7 +209,8 @@ class World(Network):
 
     def __init__(self, seed):
         self.random, self.time, self.events = random.Random(seed), 1000.0, []
-        self.descriptors, self.numbers, self.sockets = itertools.count(), itertools.count(1), {}
+        self.descriptors = itertools.count(1 << 20)  # above those of a real event loop
+        self.numbers, self.sockets = itertools.count(1), {}
         self.own, self.other = Cluster(self, "own"), Cluster(self, "other")
         self.nodes = [Node(self.own, id) for id in (1, 2, 3)]
         self.owners = {"192.0.2.0": Proxy(self)}

@@ -1993,4 +1993,24 @@ MUTANTS = {
         "Shared stores",
         ("tests/shared/test_scans.py::test_only_a_pin_that_the_node_holds_is_read",),
     ),
+    1443: Mutant(
+        "a get joins a group that has been sent",
+        "Clients",
+        ("tests/client/test_groups.py::test_get_does_not_join_a_group_that_was_sent",),
+    ),
+    1444: Mutant(
+        "a group of gets is an eventual read",
+        "Clients",
+        ("tests/client/test_groups.py::test_history_is_linearizable",),
+    ),
+    1445: Mutant(
+        "a get of any consistency joins a group",
+        "Clients",
+        ("tests/client/test_groups.py::test_gets_that_go_alone",),
+    ),
+    1446: Mutant(
+        "the gets of a failed group find no value",
+        "Clients",
+        ("tests/client/test_groups.py::test_forbidden_key_affects_one_get",),
+    ),
 }

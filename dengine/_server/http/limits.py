@@ -15,12 +15,16 @@ if TYPE_CHECKING:
 
 
 class NodeLimits(msgspec.Struct):
-    """The maximum sizes of a key, a value and a request body, and the cluster version (`level`)."""
+    """The maximum sizes of a key, a value and a request body, and the cluster version (`level`).
+
+    `consistency` is the default of this node's reads.
+    """
 
     key_bytes: int
     value_bytes: int
     body_bytes: int
     level: int
+    consistency: str
 
 
 class Limits:
@@ -37,6 +41,7 @@ class Limits:
             self.config.limits.value_bytes,
             self.config.http.max_body_bytes,
             state["level"],
+            self.config.raft.read_consistency.default_consistency,
         )
         return Response(
             msgspec.json.encode(limits), headers={"Dengine-Revision": str(state["revision"])}

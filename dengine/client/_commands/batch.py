@@ -35,6 +35,8 @@ class Limits(NamedTuple):
     value_bytes: int = MIB
     body_bytes: int = 3 * MIB // 2
     level: int = 2
+    key_bytes: int = MAX_KEY_BYTES
+    consistency: str | None = None  # the default of its reads, which nodes report from 0.7 on
 
 
 DEFAULTS = Limits()
