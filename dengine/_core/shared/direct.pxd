@@ -7,7 +7,7 @@
 # An attempt keeps the GIL and creates no containers, which could start a garbage collection. So no
 # finalizer or thread can unmap the memory under it. The caller must hold a reference to the object.
 #
-# Writes do not change a pinned tree. A read of one checks instead that the node still holds the pin.
+# Writes leave a pinned tree alone. A read of one checks instead that the node still holds the pin.
 #
 # Each read returns NotImplemented if the node has to be asked instead.
 cimport cython
