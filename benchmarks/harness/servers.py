@@ -5,14 +5,17 @@ from contextlib import ExitStack, contextmanager
 from functools import cache
 from pathlib import Path
 
-from benchmarks.harness.load import Connection
+from benchmarks.harness.load import HOST, Connection
 from benchmarks.harness.program import ROOT, present
 from benchmarks.rivals import etcd
 from tests.support.cluster import Cluster
 
 
 class Dengine(Cluster):
-    """A cluster of the dengine in `tree`, with the same methods as rivals.etcd.Etcd."""
+    """A cluster of the dengine in `tree`, with the same methods as rivals.etcd.Etcd.
+
+    Its reads are linearizable, which is the default. A plain Cluster serves lease reads.
+    """
 
     protocol = Connection
 
@@ -24,12 +27,19 @@ class Dengine(Cluster):
         tree: Path = ROOT,
         settings: Mapping[str, object] | None = None,
     ) -> None:
-        super().__init__(directory, nodes, strategy, settings)
+        defaults = {"raft.read_consistency.default_policy": "LinearizableRead"}
+        super().__init__(directory, nodes, strategy, {**defaults, **(settings or {})})
         if tree != ROOT:
             self.prelude = f"import sys; sys.path.insert(0, {str(tree)!r})"
 
     def leader_port(self) -> int:
         return self.nodes[self.wait_leader()].http
+
+    def url(self) -> str:
+        """Return the URL for a client. It names the leader last, so the client has to find it."""
+        leader = self.leader_port()
+        followers = [node.http for node in self.nodes.values() if node.http != leader]
+        return "http://" + ",".join(f"{HOST}:{port}" for port in [*followers, leader])
 
     def pid(self, node: int) -> int:
         process = self.nodes[node].process
