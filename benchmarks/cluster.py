@@ -26,12 +26,12 @@ def measure_leader(server: servers.Server, load: Load, rate: int) -> Sample:
 
 def main() -> None:
     options = argument_parser(
-        __doc__, rounds=5, seconds=3.0, keys=10_000, value_bytes=256
+        __doc__, rounds=9, seconds=0.8, tail_seconds=3.0, keys=10_000, value_bytes=256
     ).parse_args()
-    loads = {
-        name: Load(operation, clients, options.seconds, options.keys, options.value_bytes)
-        for name, (operation, clients, _) in WORKLOADS.items()
-    }
+    loads = {}
+    for name, (operation, clients, rate) in WORKLOADS.items():
+        seconds = options.tail_seconds if rate else options.seconds
+        loads[name] = Load(operation, clients, seconds, options.keys, options.value_bytes)
     first = next(iter(loads.values()))
     with scratch(options) as directory, servers.running(directory) as clusters:
         for server in clusters.values():

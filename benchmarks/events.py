@@ -87,7 +87,7 @@ async def watch(port: int, protocol: type[Connection], seconds: float, rate: int
 
 
 def main() -> None:
-    options = argument_parser(__doc__, rounds=5, seconds=3.0, rate=1000).parse_args()
+    options = argument_parser(__doc__, rounds=9, seconds=1.5, rate=1000).parse_args()
 
     def measure(server: servers.Server) -> Sample:
         return uvloop.run(

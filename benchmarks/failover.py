@@ -42,7 +42,7 @@ def fail_over(server: servers.Server) -> float:
 
 
 def main() -> None:
-    options = argument_parser(__doc__, rounds=11).parse_args()
+    options = argument_parser(__doc__, rounds=9).parse_args()
     with scratch(options) as directory, servers.running(directory) as clusters:
         seconds = in_turns(
             "failover",

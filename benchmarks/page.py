@@ -1,4 +1,4 @@
-"""Publishes a run: the table in docs/benchmarks.md, the chart, and the figures in README.md.
+"""Publishes a run: the tables in docs/benchmarks.md, the chart, and the figures in README.md.
 
     make bench-peers
     python -m benchmarks.page
@@ -13,16 +13,14 @@ import argparse
 import json
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from pathlib import Path
 
 from benchmarks.harness.program import ROOT
 from benchmarks.report import tables
-from benchmarks.report.figures import FIGURES, Run
-
-TABLE = ("<!-- table -->", "<!-- /table -->")
-HEADLINES = ("<!-- figures -->", "<!-- /figures -->")
+from benchmarks.report.figures import Run
+from benchmarks.report.sections import FIGURES
 
 
 def read(files: Sequence[Path]) -> Run:
@@ -42,8 +40,13 @@ def read(files: Sequence[Path]) -> Run:
             raise ValueError(f"{file} and {files[0]} differ in their machine or versions")
         merged.measurements |= run.measurements
         merged.noise = max(merged.noise, run.noise)
-    measured = [row.figure for row in merged.rows()]
-    if missing := [f"{f.label} ({f.peer})" for f in FIGURES if f not in measured]:
+    missing = [
+        f"{figure.measurement} ({system})"
+        for figure in FIGURES
+        for system in ("dengine", *figure.peers)
+        if not merged.measurements.get(figure.measurement, {}).get(system)
+    ]
+    if missing:
         raise ValueError(
             f"not measured: {'; '.join(missing)}. Install the missing peers and run "
             "`make bench-peers`"
@@ -51,13 +54,18 @@ def read(files: Sequence[Path]) -> Run:
     return merged
 
 
-def replaced(path: Path, markers: tuple[str, str], content: str) -> str:
-    """Return the file's text with `content` between the markers."""
-    before, start, rest = path.read_text().partition(markers[0])
-    _, end, after = rest.partition(markers[1])
-    if not end:
-        raise ValueError(f"{path} lacks the markers {markers[0]} and {markers[1]}")
-    return f"{before}{start}\n\n{content}\n{end}{after}"
+def replaced(path: Path, parts: Mapping[str, str]) -> str:
+    """Return the file's text with each part between the markers that have its name."""
+    text = path.read_text()
+    for name, content in parts.items():
+        start = f"<!-- {name} -->"
+        end = f"<!-- /{name} -->"
+        before, _, rest = text.partition(start)
+        _, found, after = rest.partition(end)
+        if not found:
+            raise ValueError(f"{path} lacks the markers {start} and {end}")
+        text = f"{before}{start}\n\n{content}\n{end}{after}"
+    return text
 
 
 def listing(run: Run) -> str:
@@ -90,8 +98,8 @@ def main() -> None:
     try:
         run = read(options.files)
         texts = {
-            options.markdown: replaced(options.markdown, TABLE, tables.markdown(run)),
-            options.readme: replaced(options.readme, HEADLINES, tables.headlines(run)),
+            options.markdown: replaced(options.markdown, tables.markdown(run)),
+            options.readme: replaced(options.readme, {"figures": tables.headlines(run)}),
             options.measurements: listing(run),
         }
     except (OSError, ValueError) as error:

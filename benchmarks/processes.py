@@ -1,12 +1,13 @@
-"""Several processes on one store: shared=True and the clients against lmdb, diskcache and Redis.
+"""Several processes on one store: shared=True and the clients against local stores and Redis.
 
     shared    four processes write to one directory; redis-py uses a Unix socket
-    client    Client against redis-py with hiredis, both over TCP, in one and in four processes
-    async     AsyncClient against redis.asyncio, with 100 tasks on the standard event loop
+    fsync     the same on 1,000 keys, and every system syncs a write before it returns
+    client    Client of one node against redis-py and valkey-glide, in one and in four processes
+    async     AsyncClient against the same two, with 100 tasks on the standard event loop
     attach    the time after the imports to open a store that is already open, and read one key
 
-Keys are uniformly random. dengine uses MemFirst, Redis an append-only file that it syncs every
-second, and lmdb and diskcache never sync.
+Keys are uniformly random. Without fsync, dengine uses MemFirst, Redis an append-only file that it
+syncs every second, and the local stores never sync.
 """
 
 import subprocess
@@ -16,7 +17,6 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
-from statistics import median
 
 import dengine
 from benchmarks.harness.load import HOST
@@ -27,21 +27,21 @@ from benchmarks.harness.program import (
     argument_parser,
     comma_separated,
     in_turns,
-    installed,
-    present,
-    print_table,
+    print_ratios,
     save,
     scratch,
 )
-from benchmarks.report import tables
-from benchmarks.report.figures import LIMIT, Run, amount
+from benchmarks.harness.servers import Dengine
+from benchmarks.report.figures import LIMIT
 from benchmarks.rivals import redis, stores
+from benchmarks.rivals.names import GLIDE, REDIS_PY
 from benchmarks.rivals.stores import Loops
-from tests.support.cluster import Cluster
 
-ROWS = ("shared", "client", "async", "attach")
+ROWS = ("shared", "fsync", "client", "async", "attach")
 PROCESSES = 4
 TASKS = 100
+SYNCED_KEYS = 1000  # at most, because preloading syncs each one
+SYNCED_BLOCK = 5  # so that a writer that had to wait adds few puts after the others have stopped
 ATTACH_S = 0.010  # the goal
 PROBE_S = 300.0
 
@@ -58,8 +58,8 @@ with open(sys.argv[1], strategy="MemFirst", shared=True) as store:
 
 
 @contextmanager
-def open_shared(path: Path, value: bytes) -> Iterator[Loops]:
-    with dengine.open(path, strategy="MemFirst", shared=True) as store:
+def open_shared(path: Path, fsync: bool, value: bytes) -> Iterator[Loops]:
+    with dengine.open(path, strategy="DiskFirst" if fsync else "MemFirst", shared=True) as store:
         yield stores.mapping_loops(store, value)
 
 
@@ -71,41 +71,51 @@ def open_client(url: str, value: bytes) -> Iterator[Loops]:
 
 @asynccontextmanager
 async def open_async_client(url: str, value: bytes) -> AsyncIterator[AsyncCalls]:
-    async with dengine.AsyncClient(url) as client:
+    async with dengine.connect_async(url) as client:
         yield {"get": client.get, "put": lambda key: client.put(key, value)}
 
 
-def compare_shared(options: Namespace, pool: Pool, peers: dict[str, str]) -> Measurements:
+def compare_shared(
+    options: Namespace, pool: Pool, peers: dict[str, str], fsync: bool
+) -> Measurements:
     value = bytes(options.value_bytes)
+    label = "shared put with fsync" if fsync else "shared put"
+    openers = {"dengine": open_shared, **stores.available(fsync=fsync, shared=True)}
     with scratch(options) as directory, ExitStack() as stack:
-        systems: dict[str, Open] = {"dengine": partial(open_shared, directory / "dengine", value)}
-        for name, open_ in (("lmdb", stores.open_lmdb), ("diskcache", stores.open_diskcache)):
-            if name in peers:
-                systems[name] = partial(open_, directory / name, False, value)
+        systems: dict[str, Open] = {
+            name: partial(open_, directory / name, fsync, value) for name, open_ in openers.items()
+        }
         if "redis-py" in peers:
             path = str(directory / "socket")
-            stack.enter_context(redis.running(directory, "--unixsocket", path))
-            systems["redis-py"] = partial(redis.open_client, value, unix_socket_path=path)
+            sync = "always" if fsync else "everysec"
+            stack.enter_context(
+                redis.running(directory, "--unixsocket", path, "--appendfsync", sync)
+            )
+            systems[REDIS_PY] = partial(redis.open_client, value, unix_socket_path=path)
         stack.enter_context(pool.opened(systems, options.keys))
         rates = {
             name: partial(pool.rate, PROCESSES, name, "put", options.seconds) for name in systems
         }
-        return {"shared put": in_turns("shared put", options.rounds, rates)}
+        return {label: in_turns(label, options.rounds, rates)}
 
 
 def compare_clients(options: Namespace, pool: Pool, peers: dict[str, str]) -> Measurements:
     value = bytes(options.value_bytes)
     with scratch(options) as directory, ExitStack() as stack:
-        node = stack.enter_context(Cluster(directory / "dengine", 1, "MemFirst")).nodes[1]
-        url = f"http://{HOST}:{node.http}"
+        url = stack.enter_context(Dengine(directory / "dengine", 1, "MemFirst")).url()
         systems: dict[str, Open] = {"dengine": partial(open_client, url, value)}
         async_systems: dict[str, OpenAsync] = {"dengine": partial(open_async_client, url, value)}
-        if "redis-py" in peers:
+        if "Redis" in peers:
             port, _ = stack.enter_context(redis.running(directory))
-            systems["redis-py"] = partial(redis.open_client, value, host=HOST, port=port)
-            async_systems["redis-py"] = partial(
-                redis.open_async_client, value, host=HOST, port=port, max_connections=TASKS
-            )
+            if "redis-py" in peers:
+                systems[REDIS_PY] = partial(redis.open_client, value, host=HOST, port=port)
+                async_systems[REDIS_PY] = partial(
+                    redis.open_async_client, value, host=HOST, port=port, max_connections=TASKS
+                )
+            if "valkey-glide-sync" in peers:
+                systems[GLIDE] = partial(redis.open_glide, value, port)
+            if "valkey-glide" in peers:
+                async_systems[GLIDE] = partial(redis.open_async_glide, value, port)
         stack.enter_context(pool.opened(systems, min(options.keys, 100)))
         workloads = {}
         for load in ("get", "put") if "client" in options.only else ():
@@ -135,21 +145,8 @@ def attach_times(options: Namespace) -> list[float]:
         ]
 
 
-def installed_peers() -> dict[str, str]:
-    """Return the versions of the peers that are installed, and print which are not."""
-    found = {name: installed(name) for name in ("lmdb", "diskcache", "redis", "hiredis")}
-    found["redis-server"] = redis.version()
-    if {"redis", "hiredis", "redis-server"} <= present(found).keys():
-        found["redis-py"], found["Redis"] = found["redis"], found["redis-server"]
-    return {
-        name: version
-        for name in ("lmdb", "diskcache", "redis-py", "Redis")
-        if (version := found.get(name))
-    }
-
-
 def main() -> None:
-    parser = argument_parser(__doc__, rounds=7, seconds=0.5, keys=10_000, value_bytes=256)
+    parser = argument_parser(__doc__, rounds=9, seconds=0.25, keys=10_000, value_bytes=256)
     parser.add_argument(
         "--only",
         type=comma_separated(str),
@@ -160,27 +157,21 @@ def main() -> None:
     options = parser.parse_args()
     if unknown := set(options.only) - set(ROWS):
         parser.error(f"unknown row {', '.join(sorted(unknown))}; choose from {', '.join(ROWS)}")
-    peers = installed_peers()
+    peers = stores.versions() | redis.versions()
     results: Measurements = {}
-    with Pool(PROCESSES, [b"k%07d" % i for i in range(options.keys)]) as pool:
+    keys = [b"k%07d" % i for i in range(options.keys)]
+    if "fsync" in options.only:
+        with Pool(PROCESSES, keys[:SYNCED_KEYS], block=SYNCED_BLOCK) as pool:
+            results |= compare_shared(options, pool, peers, fsync=True)
+    with Pool(PROCESSES, keys) as pool:
         if "shared" in options.only:
-            results |= compare_shared(options, pool, peers)
+            results |= compare_shared(options, pool, peers, fsync=False)
         if {"client", "async"} & set(options.only):
             results |= compare_clients(options, pool, peers)
-    systems = list(dict.fromkeys(system for rates in results.values() for system in rates))
-    if results:
-        print_table(
-            "Calls per second of all processes together",
-            ["", *(f"{system} {peers.get(system, '')}".strip() for system in systems)],
-            (
-                [name, *(amount(median(rates[s]), "/s") if s in rates else "" for s in systems)]
-                for name, rates in results.items()
-            ),
-        )
     if "attach" in options.only:
         seconds = attach_times(options)
         results["shared attach"] = {"dengine": seconds, LIMIT: [ATTACH_S] * len(seconds)}
-    print(*tables.goals(Run("", "", measurements=results).rows()), "", sep="\n")
+    print_ratios("All processes together", results, lambda name: "s" if "attach" in name else "/s")
     save(options, results, peers)
 
 

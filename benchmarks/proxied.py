@@ -1,12 +1,14 @@
 """Three servers behind the shipped Nginx.
 
-MemFirst is compared with the same Nginx in front of a fixed response, which is the most that any
-store could reach. DiskFirst is compared with etcd's JSON gateway behind the same Nginx.
+MemFirst with lease reads, as in the sample files, is compared with the same Nginx in front of a
+fixed response, which is the most that any store could reach. DiskFirst with linearizable reads, the
+defaults, is compared with etcd's JSON gateway behind the same Nginx.
 """
 
 import json
 from base64 import b64encode
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 
 from benchmarks.harness import arrivals, program, servers
@@ -20,12 +22,15 @@ TITLE = "Through Nginx"
 Target = tuple[int, type[Connection]]
 
 
-class DefaultReads(Connection):
+class LeaseReads(Connection):
     """Reads as the shipped configuration does: from the leader's lease."""
 
     @staticmethod
     def encode_get(key: str) -> bytes:
-        return f"GET /kv/{key} HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode()
+        return f"GET /kv/{key}?consistency=lease HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode()
+
+
+PROTOCOLS = {"MemFirst": LeaseReads, "DiskFirst": Connection}
 
 
 class Gateway(Connection):
@@ -45,7 +50,10 @@ def post(method: str, **fields: bytes) -> bytes:
 
 
 def main() -> None:
-    parser = program.argument_parser(__doc__, rounds=5, seconds=2.0, keys=10_000, value_bytes=256)
+    parser = program.argument_parser(
+        __doc__, rounds=9, seconds=0.8, tail_seconds=2.0, keys=10_000, value_bytes=256
+    )
+    parser.add_argument("--only", choices=PROTOCOLS)
     program.add_against(parser)
     options = parser.parse_args()
     if not program.present({"Nginx": (binary := nginx.binary())}) or binary is None:
@@ -58,12 +66,15 @@ def main() -> None:
     )
     workloads = {
         "put, 1 client": partial(measure, load=one),
-        f"put, {RATE:,}/s": partial(arrivals.measure, load=puts, rate=RATE),
+        f"put, {RATE:,}/s": partial(
+            arrivals.measure, load=replace(puts, seconds=options.tail_seconds), rate=RATE
+        ),
         f"put, {CLIENTS} clients": partial(measure, load=puts),
         f"get, {CLIENTS} clients": partial(measure, load=gets),
     }
     samples: dict[str, dict[str, list[Sample]]] = {}
-    for strategy, protocol in (("MemFirst", DefaultReads), ("DiskFirst", Connection)):
+    for strategy in [options.only] if options.only else PROTOCOLS:
+        protocol = PROTOCOLS[strategy]
         with program.scratch(options) as directory, ExitStack() as stack:
             backends: dict[str, tuple[list[int], type[Connection]]] = {}
             for i, (name, tree) in enumerate(program.trees(options).items()):

@@ -82,13 +82,11 @@ def compare(options: Namespace, label: str, memory: list[float]) -> dict[str, li
         systems = {
             name: partial(rate, workers, name, options.seconds, memory.append) for name in stores
         }
-        for warm_up in systems.values():
-            warm_up()
-        return program.in_turns(label, options.rounds, systems)
+        return program.warm_in_turns(label, options.rounds, systems)
 
 
 def main() -> None:
-    parser = program.argument_parser(__doc__, rounds=5, seconds=0.7, processes=4, store_mb=128)
+    parser = program.argument_parser(__doc__, rounds=9, seconds=0.4, processes=4, store_mb=128)
     options = parser.parse_args()
     versions = program.present({"lmdb": program.installed("lmdb")})
     memory: list[float] = []

@@ -2,56 +2,57 @@
 
 The client's URL names a follower first, and etcd's client is given the leader. Keys have 16 bytes
 and are chosen uniformly, and values have 256 random bytes. The load and the scan are per key.
+
+Reads are linearizable. A lease read is compared with a serializable read at etcd's leader, which
+asks no quorum either, and with the only kind of read that Redis has.
 """
 
+import os
 from contextlib import ExitStack
+from pathlib import Path
 
 from benchmarks.harness import program
-from benchmarks.harness.everyday import BATCH, worker
+from benchmarks.harness.everyday import BATCH, HOT, LOAD, Setup, Worker, rounds_of, worker
 from benchmarks.harness.load import HOST
 from benchmarks.harness.servers import Dengine
 from benchmarks.rivals import etcd, redis
+from benchmarks.rivals.names import GLIDE, REDIS_PY
+
+REDIS_CLIENTS = {"redis-py": REDIS_PY, "valkey-glide-sync": GLIDE}
 
 
 def main() -> None:
-    parser = program.argument_parser(__doc__, rounds=5, seconds=0.3, keys=500_000)
+    parser = program.argument_parser(__doc__, rounds=11, seconds=0.15, keys=500_000)
     program.add_against(parser)
     options = parser.parse_args()
     binary = program.installed("etcd-sdk-python") and etcd.newest()
-    peers = program.present(
-        {
-            "etcd": binary.version if binary else None,
-            "Redis": program.installed("redis") and redis.version(),
-        }
-    )
-    sizes = options.keys, options.rounds, options.seconds
+    versions = program.present({"etcd": binary.version if binary else None}) | redis.versions()
     with program.scratch(options) as directory, ExitStack() as stack:
-        systems = {}
+
+        def client(system: str, address: str, tree: Path = program.ROOT) -> Worker:
+            setup = Setup(system, address, options.keys, options.seconds, options.rounds)
+            return stack.enter_context(worker(tree, setup))
+
+        workers = {}
         for i, (name, tree) in enumerate(program.trees(options).items()):
             cluster = stack.enter_context(Dengine(directory / str(i), tree=tree))
-            ports = sorted(
-                (n.http for n in cluster.nodes.values()), key=cluster.leader_port().__eq__
-            )
-            url = ",".join(f"{HOST}:{port}" for port in ports)
-            systems[name] = stack.enter_context(worker(tree, "client", url, *sizes))
-        if "etcd" in peers:
+            workers[name] = client("dengine", cluster.url(), tree)
+        if "etcd" in versions:
             rival = stack.enter_context(etcd.Etcd(directory / "etcd", 3, f"--max-txn-ops={BATCH}"))
-            address = f"{HOST}:{rival.leader_port()}"
-            systems["etcd"] = stack.enter_context(worker(program.ROOT, "etcd", address, *sizes))
-        if "Redis" in peers:
-            server = redis.running(directory / "redis", "--appendfsync", "always")
-            url = f"redis://{HOST}:{stack.enter_context(server)[0]}"
-            systems["Redis"] = stack.enter_context(worker(program.ROOT, "Redis", url, *sizes))
-        results = {
-            f"Client: {name}": program.in_turns(
-                name,
-                options.rounds,
-                {system: calls[name] for system, calls in systems.items() if name in calls},
-            )
-            for name in systems["dengine"]
-        }
+            workers["etcd"] = client("etcd", f"{HOST}:{rival.leader_port()}")
+        for package, name in REDIS_CLIENTS.items():
+            if package in versions:
+                server = redis.running(directory / package, "--appendfsync", "always")
+                port, _ = stack.enter_context(server)
+                workers[name] = client(name, f"{HOST}:{port}")
+        times = {LOAD: program.in_turns(LOAD, options.rounds, rounds_of(LOAD, workers))}
+        os.sync()
+        for call in workers["dengine"].calls:
+            if call not in (LOAD, HOT):
+                times[call] = program.warm_in_turns(call, options.rounds, rounds_of(call, workers))
+    results = {f"Client: {call}": each for call, each in times.items()}
     program.print_ratios("Calls to three servers", results, lambda _: "s")
-    program.save(options, results, peers)
+    program.save(options, results, versions)
 
 
 if __name__ == "__main__":

@@ -12,6 +12,7 @@ from argparse import Namespace
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -32,8 +33,6 @@ from benchmarks.harness.program import (
 )
 from benchmarks.harness.sample import COLUMNS, Sample, report
 from benchmarks.harness.servers import Dengine
-from benchmarks.report import tables
-from benchmarks.report.figures import Run
 from benchmarks.rivals import nats, redis
 from tests.support.cluster import request
 
@@ -78,6 +77,7 @@ def compare(options: Namespace, peers: dict[str, str]) -> dict[str, dict[str, li
         Load("put", clients, options.seconds, options.keys, options.value_bytes)
         for clients in (1, CLIENTS)
     )
+    paced = replace(many, seconds=options.tail_seconds)
     with scratch(options) as directory, ExitStack() as stack:
         clusters = {
             name: stack.enter_context(Dengine(directory / str(i), 3, "MemFirst", tree))
@@ -95,11 +95,11 @@ def compare(options: Namespace, peers: dict[str, str]) -> dict[str, dict[str, li
         workloads: dict[str, Callable[[str], Sample]] = {
             "1 client": lambda name: closed_loop(targets[name], one),
             f"{CLIENTS} clients": lambda name: closed_loop(targets[name], many),
-            f"{options.rate:,}/s": lambda name: fixed_rate(targets[name], many, options.rate),
+            f"{options.rate:,}/s": lambda name: fixed_rate(targets[name], paced, options.rate),
         }
         if options.snapshots:
             workloads = {
-                "snapshots": lambda name: through_snapshots(clusters[name], many, options.rate)
+                "snapshots": lambda name: through_snapshots(clusters[name], paced, options.rate)
             }
         return {
             f"replicated put, {label}": in_turns(
@@ -111,7 +111,7 @@ def compare(options: Namespace, peers: dict[str, str]) -> dict[str, dict[str, li
 
 def main() -> None:
     parser = argument_parser(
-        __doc__, rounds=5, seconds=3.0, keys=10_000, value_bytes=256, rate=2000
+        __doc__, rounds=9, seconds=0.7, tail_seconds=2.0, keys=10_000, value_bytes=256, rate=2000
     )
     add_against(parser)
     parser.add_argument(
@@ -130,9 +130,7 @@ def main() -> None:
     samples = compare(options, peers)
     title = TITLE + "".join(f" ({name} {version})" for name, version in peers.items())
     results = report(title, samples)
-    if options.against:
-        print_ratios(TITLE, results, lambda name: COLUMNS[name.rpartition(": ")[2]])
-    print(*tables.goals(Run("", "", measurements=results).rows()), "", sep="\n")
+    print_ratios(TITLE, results, lambda name: COLUMNS[name.rpartition(": ")[2]])
     save(options, results, peers)
     if present({"matplotlib": installed("matplotlib")}):
         from benchmarks.report import chart

@@ -1,11 +1,12 @@
 """The everyday calls of each system, made by one caller in a process of its own.
 
-That process runs this file alone, so that it can import the dengine of another checkout. `where` is
-a URL, or a path that ends in "-fsync" if each commit is to be synced.
+That process runs this file alone, so that it can import the dengine of another checkout.
 """
 
+import json
 import os
 import random
+import select
 import sqlite3
 import subprocess
 import sys
@@ -13,15 +14,34 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from itertools import count, cycle, islice
+from itertools import count, cycle, islice, pairwise
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
-BATCH, VALUE = 500, os.urandom(256)
-LOAD, SCAN = "load in batches of 500", "scan of all keys"
-HOT, HOT_KEYS = "get of hot keys", 1000
+BATCH = 500
+VALUE = os.urandom(256)
+LOAD = "load in batches of 500"
+SCAN = "scan of all keys"
+HOT = "get of hot keys"
+LEASE_GET = "get, lease read"
+HOT_KEYS = 1000
+PACED = "paced puts"  # a command to a worker, which lasts until the next line of input
+PACED_RATE = 1000  # per second
+MAP_BYTES = 16 << 30
 MAX_SHUFFLED = 1_000_000  # more keys are loaded in order, or SQLite would take many minutes
 Calls = dict[str, Callable[..., object]]
+
+
+class Setup(NamedTuple):
+    """What a worker opens, and for how long it measures."""
+
+    system: str  # a key of SYSTEMS
+    where: str  # a path or an address
+    keys: int
+    seconds: float  # of a round
+    load_rounds: int = 1  # each loads an equal share of the keys
+    fsync: bool = False  # whether a local store syncs each commit
+    shared: bool = True  # whether a local store admits other processes
 
 
 def chooser(keys: list[bytes]) -> tuple[Callable[[], bytes], Callable[[], list[bytes]]]:
@@ -31,14 +51,15 @@ def chooser(keys: list[bytes]) -> tuple[Callable[[], bytes], Callable[[], list[b
     return cycle(drawn).__next__, cycle(groups).__next__
 
 
-def dengine_calls(kind: str, where: str, keys: list[bytes]) -> Calls:
+def dengine_calls(setup: Setup, keys: list[bytes]) -> Calls:
     import dengine
 
-    strategy: Any = "DiskFirst" if where.endswith("-fsync") else "MemFirst"
+    is_client = setup.where.startswith("http://")
+    strategy: Any = "DiskFirst" if setup.fsync else "MemFirst"
     db: Any = (
-        dengine.Client(where)
-        if kind == "client"
-        else dengine.open(where, strategy=strategy, shared=kind == "connect")
+        dengine.connect(setup.where)
+        if is_client
+        else dengine.open(setup.where, strategy=strategy, shared=setup.shared)
     )
     (any_key, some), (hot_key, _) = chooser(keys), chooser(keys[:HOT_KEYS])
 
@@ -57,7 +78,8 @@ def dengine_calls(kind: str, where: str, keys: list[bytes]) -> Calls:
     return {
         LOAD: load,
         "get": lambda: db.get(any_key()),
-        **({} if kind == "client" else {HOT: lambda: db.get(hot_key())}),
+        HOT: lambda: db.get(hot_key()),
+        LEASE_GET: lambda: db.get(any_key(), consistency="lease"),
         "get_many of 20": lambda: db.get_many(some()),
         "range of 10": lambda: list(db.items(any_key()[:-1])),
         SCAN: lambda: sum(1 for _ in db.items("user/")),
@@ -68,15 +90,15 @@ def dengine_calls(kind: str, where: str, keys: list[bytes]) -> Calls:
     }
 
 
-def redis_calls(url: str, keys: list[bytes]) -> Calls:
+def redis_calls(setup: Setup, keys: list[bytes]) -> Calls:
     import redis
 
-    db: Any = redis.Redis.from_url(url)
+    db: Any = redis.Redis.from_url(f"redis://{setup.where}")
     any_key, some = chooser(keys)
 
     def swap() -> None:
         def body(pipe: Any) -> None:
-            first, second = pipe.get(a), pipe.get(b)
+            first, second = pipe.mget(a, b)
             pipe.multi()
             pipe.set(a, second).set(b, first)
 
@@ -89,6 +111,7 @@ def redis_calls(url: str, keys: list[bytes]) -> Calls:
     return {
         LOAD: lambda part: db.mset(dict.fromkeys(part, VALUE)),
         "get": lambda: db.get(any_key()),
+        LEASE_GET: lambda: db.get(any_key()),
         "get_many of 20": lambda: db.mget(some()),
         "put": lambda: db.set(any_key(), VALUE),
         "add": lambda: db.incr("n"),
@@ -97,10 +120,36 @@ def redis_calls(url: str, keys: list[bytes]) -> Calls:
     }
 
 
-def etcd_calls(address: str, keys: list[bytes]) -> Calls:
+def glide_calls(setup: Setup, keys: list[bytes]) -> Calls:
+    from glide_sync import Batch, GlideClient, GlideClientConfiguration, NodeAddress
+
+    host, port = setup.where.split(":")
+    config = GlideClientConfiguration([NodeAddress(host, int(port))], request_timeout=20_000)
+    db: Any = GlideClient.create(config)
+    any_key, some = chooser(keys)
+
+    def swap() -> None:
+        pair = [any_key(), any_key()]
+        db.watch(pair)
+        first, second = db.mget(pair)
+        writes = Batch(is_atomic=True).set(pair[0], second).set(pair[1], first)
+        assert db.exec(writes, raise_on_error=True)
+
+    return {  # it has no lock
+        LOAD: lambda part: db.mset(dict.fromkeys(part, VALUE)),
+        "get": lambda: db.get(any_key()),
+        LEASE_GET: lambda: db.get(any_key()),
+        "get_many of 20": lambda: db.mget(some()),
+        "put": lambda: db.set(any_key(), VALUE),
+        "add": lambda: db.incr("n"),
+        "transact on 2 keys": swap,
+    }
+
+
+def etcd_calls(setup: Setup, keys: list[bytes]) -> Calls:
     import pyetcd
 
-    host, port = address.split(":")
+    host, port = setup.where.split(":")
     options = [("grpc.enable_http_proxy", 0), ("grpc.max_receive_message_length", -1)]
     db = pyetcd.client(host, int(port), grpc_options=options)
     ops, (any_key, some), session = db.transactions, chooser(keys), db.lease(3600)
@@ -126,11 +175,11 @@ def etcd_calls(address: str, keys: list[bytes]) -> Calls:
     return {
         LOAD: lambda part: db.transaction([], [ops.put(key, VALUE) for key in part], []),
         "get": lambda: db.get(any_key()),
+        LEASE_GET: lambda: db.get(any_key(), serializable=True),  # asks no quorum either
         "get_many of 20": lambda: read(*some()),
         "range of 10": lambda: [
             (r.key, r.value) for r in db.get_prefix_response(any_key()[:-1]).kvs
         ],
-        SCAN: lambda: sum(1 for _ in db.get_prefix_response("user/").kvs),
         "put": lambda: db.put(any_key(), VALUE),
         "add": add,
         "transact on 2 keys": swap,
@@ -138,18 +187,32 @@ def etcd_calls(address: str, keys: list[bytes]) -> Calls:
     }
 
 
-def sqlite_calls(mmap_bytes: int, where: str, keys: list[bytes]) -> Calls:
-    db = sqlite3.connect(where, isolation_level=None)
-    run, (any_key, some), serial = db.execute, chooser(keys), count()
-    db.executescript(
-        f"pragma journal_mode = wal; pragma mmap_size = {mmap_bytes};"
-        f"pragma synchronous = {'full' if where.endswith('-fsync') else 'off'};"
-        "create table t(k primary key, v) without rowid; create table c(n); insert into c values(0)"
-    )
+def sqlite_calls(binding: str, setup: Setup, keys: list[bytes]) -> Calls:
+    if binding == "apsw":
+        import apsw
+
+        db = apsw.Connection(setup.where)
+    else:
+        db = sqlite3.connect(setup.where, isolation_level=None)
+    run = db.cursor().execute
+    any_key, some = chooser(keys)
+    hot_key, _ = chooser(keys[:HOT_KEYS])
+    serial = count()
+    for statement in (
+        "pragma busy_timeout = 60000",
+        f"pragma locking_mode = {'normal' if setup.shared else 'exclusive'}",
+        "pragma journal_mode = wal",
+        f"pragma mmap_size = {MAP_BYTES}",
+        f"pragma cache_size = -{MAP_BYTES >> 10}",
+        f"pragma synchronous = {'full' if setup.fsync else 'off'}",
+        "create table if not exists t(k primary key, v) without rowid",
+        "create table if not exists c as select 0 as n",
+    ):
+        run(statement).fetchall()
     many = f"select k, v from t where k in ({'?, ' * 19}?)"
 
     def get(key: bytes) -> object:
-        return run("select v from t where k = ?", (key,)).fetchone()[0]
+        return run("select v from t where k = ?", (key,)).fetchall()[0][0]
 
     def put(key: bytes) -> None:  # SQLite would skip an equal value
         run("replace into t values(?, ?)", (key, next(serial).to_bytes(8) + VALUE[8:]))
@@ -169,6 +232,7 @@ def sqlite_calls(mmap_bytes: int, where: str, keys: list[bytes]) -> Calls:
     return {
         LOAD: load,
         "get": lambda: get(any_key()),
+        HOT: lambda: get(hot_key()),
         "get_many of 20": lambda: run(many, some()).fetchall(),
         "range of 10": lambda: run(
             "select * from t where k >= ? order by k limit 10", (any_key()[:-1],)
@@ -180,11 +244,19 @@ def sqlite_calls(mmap_bytes: int, where: str, keys: list[bytes]) -> Calls:
     }
 
 
-def lmdb_calls(where: str, keys: list[bytes]) -> Calls:
+def lmdb_calls(setup: Setup, keys: list[bytes], writemap: bool = True) -> Calls:
     import lmdb
 
-    sync, (any_key, some) = where.endswith("-fsync"), chooser(keys)
-    env = lmdb.open(where, map_size=1 << 34, sync=sync, writemap=not sync, map_async=not sync)
+    any_key, some = chooser(keys)
+    env = lmdb.open(
+        setup.where,
+        map_size=MAP_BYTES,
+        sync=setup.fsync,
+        writemap=writemap,
+        map_async=not setup.fsync,
+        meminit=False,
+        lock=setup.shared,
+    )
     begin, hot_key = env.begin, chooser(keys[:HOT_KEYS])[0]  # dropping a transaction ends it
 
     def load(part: list[bytes]) -> None:
@@ -225,11 +297,11 @@ def lmdb_calls(where: str, keys: list[bytes]) -> Calls:
     }
 
 
-def diskcache_calls(where: str, keys: list[bytes]) -> Calls:
+def diskcache_calls(setup: Setup, keys: list[bytes]) -> Calls:
     import diskcache
 
-    sync = 2 if where.endswith("-fsync") else 0
-    db = diskcache.Cache(where, eviction_policy="none", sqlite_synchronous=sync)
+    sync = 2 if setup.fsync else 0
+    db = diskcache.Cache(setup.where, eviction_policy="none", sqlite_synchronous=sync)
 
     def lock() -> None:
         with diskcache.Lock(db, "job", expire=10):
@@ -238,58 +310,139 @@ def diskcache_calls(where: str, keys: list[bytes]) -> Calls:
     return {"free lock": lock}  # its other calls are those of SQLite, with more work
 
 
-SYSTEMS: dict[str, Callable[[str, list[bytes]], Calls]] = {
-    **{kind: partial(dengine_calls, kind) for kind in ("client", "connect", "open")},
-    "Redis": redis_calls,
+SYSTEMS: dict[str, Callable[[Setup, list[bytes]], Calls]] = {  # named as in rivals/names.py
+    "dengine": dengine_calls,
+    "Redis (redis-py)": redis_calls,
+    "Redis (glide)": glide_calls,
     "etcd": etcd_calls,
-    "SQLite": partial(sqlite_calls, 0),
-    "SQLite with mmap": partial(sqlite_calls, 1 << 34),
+    "SQLite (sqlite3)": partial(sqlite_calls, "sqlite3"),
+    "SQLite (apsw)": partial(sqlite_calls, "apsw"),
     "lmdb": lmdb_calls,
+    "lmdb (no writemap)": partial(lmdb_calls, writemap=False),
     "diskcache": diskcache_calls,
 }
 
 
-def work(system: str, where: str, size: int, rounds: int, seconds: float) -> None:
-    """Print the names of the calls, then the seconds per call for each name that is read."""
-    keys = [b"user/%011d" % i for i in range(size)]
-    if size <= MAX_SHUFFLED:
+def time_load(load: Callable[[list[bytes]], object], keys: list[bytes]) -> float:
+    """Return the seconds per key."""
+    began = time.perf_counter()
+    for at in range(0, len(keys), BATCH):
+        load(keys[at : at + BATCH])
+    return (time.perf_counter() - began) / len(keys)
+
+
+def time_call(call: Callable[[], object], seconds: float) -> float:
+    """Return the seconds per call. The clock is read less often as the calls add up."""
+    began = time.perf_counter()
+    done = 0
+    while not done or time.perf_counter() - began < seconds:
+        times = done // 4 + 1
+        for _ in range(times):
+            call()
+        done += times
+    return (time.perf_counter() - began) / done
+
+
+def time_scan(scan: Callable[[], object], setup: Setup) -> float:
+    """Return the seconds per key."""
+
+    def checked() -> None:
+        if (found := scan()) != setup.keys:
+            raise RuntimeError(f"a scan found {found} of {setup.keys} keys")
+
+    return time_call(checked, setup.seconds) / setup.keys
+
+
+def put_paced(put: Callable[[], object]) -> float:
+    """Put on a schedule until the next line of input, and return the rate that was reached."""
+    print(flush=True)
+    began = time.perf_counter()
+    done = 0
+    stopped = False
+    while not stopped:
+        put()
+        done += 1
+        wait = max(0, began + done / PACED_RATE - time.perf_counter())
+        stopped = any(select.select([sys.stdin], [], [], wait))
+    sys.stdin.readline()
+    return done / (time.perf_counter() - began)
+
+
+def work(setup: Setup) -> None:
+    """Print the names of the calls, then a measurement for each name that is read."""
+    keys = [b"user/%011d" % i for i in range(setup.keys)]
+    if setup.keys <= MAX_SHUFFLED:
         random.Random(1).shuffle(keys)
-    calls = SYSTEMS[system](where, keys)
-    shares = (keys[i * size // rounds : (i + 1) * size // rounds] for i in range(rounds))
-    calls.get(LOAD, len)(keys[:1])  # connects, and imports what it needs
-    print(*calls, sep=",", flush=True)
+    calls = SYSTEMS[setup.system](setup, keys)
+    bounds = pairwise(i * setup.keys // setup.load_rounds for i in range(setup.load_rounds + 1))
+    if LOAD in calls:
+        calls[LOAD](keys[:1])  # connects, and imports what it needs
+    print(json.dumps(list(calls)), flush=True)
     for name in map(str.strip, sys.stdin):
-        share = next(shares) if name == LOAD else []
-        began, done = time.perf_counter(), len(share)
-        for at in range(0, len(share), BATCH):
-            calls[name](share[at : at + BATCH])
-        while not done or (not share and time.perf_counter() - began < seconds):
-            call, times = calls[name], 1 if name == SCAN else done // 4 + 1
-            for _ in range(times):
-                call()
-            done += size if name == SCAN else times
-        print((time.perf_counter() - began) / done, flush=True)
+        if name == LOAD:
+            start, end = next(bounds)
+            result = time_load(calls[LOAD], keys[start:end])
+        elif name == SCAN:
+            result = time_scan(calls[SCAN], setup)
+        elif name == PACED:
+            result = put_paced(calls["put"])
+        else:
+            result = time_call(calls[name], setup.seconds)
+        print(result, flush=True)
+
+
+class Worker:
+    """The controlling side of a process that runs `work`. Any failed call ends that process."""
+
+    def __init__(self, process: subprocess.Popen[str]) -> None:
+        self.process = process
+        self.calls: list[str] = json.loads(self._read())
+
+    def measure(self, name: str) -> float:
+        """Run one round of a call."""
+        return float(self._ask(name))
+
+    def start_puts(self) -> None:
+        self._ask(PACED)
+
+    def stop_puts(self) -> float:
+        """Return the puts per second since `start_puts`."""
+        return float(self._ask("stop"))
+
+    def _ask(self, line: str) -> str:
+        print(line, file=self.process.stdin, flush=True)
+        return self._read()
+
+    def _read(self) -> str:
+        assert self.process.stdout is not None
+        line = self.process.stdout.readline()
+        if not line:
+            raise RuntimeError(f"a worker exited with status {self.process.wait()}")
+        return line
 
 
 @contextmanager
-def worker(tree: Path, *arguments: object) -> Iterator[dict[str, Callable[[], float]]]:
-    """Run `work` in a process that imports dengine from `tree`. Any failed call ends it."""
+def worker(tree: Path, setup: Setup) -> Iterator[Worker]:
+    """Run `work` in a process that imports dengine from `tree`."""
     with subprocess.Popen(
-        [sys.executable, "-P", __file__, *map(str, arguments)],
+        [sys.executable, "-P", __file__, json.dumps(setup)],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         env={**os.environ, "PYTHONPATH": str(tree)},
         text=True,
     ) as process:
-        assert process.stdout is not None
-        lines = process.stdout
+        yield Worker(process)
 
-        def measure(name: str) -> float:
-            print(name, file=process.stdin, flush=True)
-            return float(lines.readline())
 
-        yield {name: partial(measure, name) for name in lines.readline().strip().split(",")}
+def rounds_of(call: str, workers: dict[str, Worker]) -> dict[str, Callable[[], float]]:
+    """Return a function that runs one round, for each system that has the call."""
+    return {
+        name: partial(each.measure, call) for name, each in workers.items() if call in each.calls
+    }
 
 
 if __name__ == "__main__":
-    work(sys.argv[1], sys.argv[2], int(sys.argv[3]), int(sys.argv[4]), float(sys.argv[5]))
+    # A library may log to standard output, which must carry only the results.
+    sys.stdout = os.fdopen(os.dup(1), "w")
+    os.dup2(2, 1)
+    work(Setup(*json.loads(sys.argv[1])))

@@ -34,10 +34,13 @@ _handles = ExitStack()
 class Pool:
     """Worker processes that use the dengine in `tree`. Arguments must be picklable."""
 
-    def __init__(self, processes: int, keys: Sequence[Any], tree: Path = ROOT) -> None:
+    def __init__(
+        self, processes: int, keys: Sequence[Any], tree: Path = ROOT, block: int = BLOCK
+    ) -> None:
         context = multiprocessing.get_context("spawn")
         self.workers = [ProcessPoolExecutor(1, context) for _ in range(processes)]
         self.keys = keys
+        self.block = block
         sys.path.insert(0, str(tree))  # a worker inherits the path when its first call starts it
         try:
             self.run(processes, _close)
@@ -66,7 +69,7 @@ class Pool:
 
     def rate(self, processes: int, name: str, load: str, seconds: float) -> float:
         """Return the total calls per second of the load "get" or "put"."""
-        return sum(self.run(processes, _rate, name, load, self.keys, seconds))
+        return sum(self.run(processes, _rate, name, load, self.keys, seconds, self.block))
 
     def async_rate(self, open_: OpenAsync, tasks: int, load: str, seconds: float) -> float:
         """Return the total calls per second of many tasks in one process."""
@@ -90,14 +93,14 @@ def _call(name: str, load: str, keys: Sequence[Any]) -> None:
     getattr(_opened[name], load)(keys)
 
 
-def _rate(name: str, load: str, keys: Sequence[Any], seconds: float) -> float:
+def _rate(name: str, load: str, keys: Sequence[Any], seconds: float, block: int) -> float:
     loops, chosen = _opened[name], random.choices(keys, k=CALLS)
     loop = getattr(loops, load)
-    blocks = cycle([chosen[i : i + BLOCK] for i in range(0, CALLS, BLOCK)])
+    blocks = cycle([chosen[i : i + block] for i in range(0, CALLS, block)])
     calls, started = 0, time.perf_counter()
     while (elapsed := time.perf_counter() - started) < seconds or not calls:
         loop(next(blocks))
-        calls += BLOCK
+        calls += block
     return calls / elapsed
 
 

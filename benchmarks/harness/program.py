@@ -94,6 +94,14 @@ def in_turns(label: str, rounds: int, systems: Mapping[str, Callable[[], T]]) ->
     return results
 
 
+def warm_in_turns(
+    label: str, rounds: int, systems: Mapping[str, Callable[[], T]]
+) -> dict[str, list[T]]:
+    """Measure in turns, after one round that is not counted."""
+    in_turns(f"{label}, warm-up", 1, systems)
+    return in_turns(label, rounds, systems)
+
+
 def installed(package: str) -> str | None:
     """Return the version of a Python package, or None if it is not installed."""
     try:
@@ -113,13 +121,14 @@ def print_ratios(title: str, measurements: Measurements, unit_of: Callable[[str]
     """Print each measurement of dengine against every other system. Above 1x, dengine is better."""
     rows = []
     for name, systems in measurements.items():
-        unit, ours = unit_of(name), systems["dengine"]
+        unit = unit_of(name)
+        ours = systems["dengine"]
         rows += [
-            tables.cells(Row(Figure("", name, name, unit, peer), ours, theirs))[:-1]
+            tables.cells(Row(Figure(name, name, unit), peer, ours, theirs))
             for peer, theirs in systems.items()
             if peer != "dengine"
         ] or [[name, amount(median(ours), unit)]]
-    print_table(title, ["", *tables.HEAD[:-1]], rows)
+    print_table(title, ["", *tables.HEAD], rows)
 
 
 def print_table(title: str, head: Sequence[str], rows: Iterable[Sequence[str]]) -> None:

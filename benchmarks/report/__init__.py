@@ -1,1 +1,1 @@
-"""The published figures with their goals, rendered as tables and a chart."""
+"""The published figures, rendered as tables and a chart."""

@@ -11,6 +11,7 @@ from matplotlib.figure import Figure
 
 from benchmarks.harness.sample import Sample
 from benchmarks.report.figures import QUANTILES, Row, Run, amount
+from benchmarks.report.sections import FIGURES
 
 OURS, PEER, WORSE, TEXT, GRID = "#2b6c99", "#b4bdc6", "#b8500f", "#1f2933", "#e1e6eb"
 STYLE: Any = {
@@ -30,7 +31,7 @@ def draw(run: Run, path: Path) -> None:
 
     The background is opaque, so that the chart is readable on light and dark pages.
     """
-    rows = [row for row in run.rows() if row.figure.chart]
+    rows = run.best_rows(figure for figure in FIGURES if figure.chart)
     panels = {
         "Throughput: longer is better": [row for row in rows if row.figure.unit == "/s"],
         "Time and memory: shorter is better": [row for row in rows if row.figure.unit != "/s"],
@@ -55,12 +56,12 @@ def draw_pairs(axes: Axes, rows: list[Row]) -> None:
         values = np.array([median(row.ours), median(row.theirs)])
         ours, theirs = (amount(value, row.figure.unit) for value in values)
         bars = axes.barh([y - 0.19, y + 0.19], values / values.max(), 0.35, color=[OURS, PEER])
-        labels = [f"dengine {ours}", f"{row.figure.peer} {theirs}"]
+        labels = [f"dengine {ours}", f"{row.peer} {theirs}"]
         label, _ = axes.bar_label(bars, labels, padding=3, fontsize=8)
         if row.verdict:
             label.set(text=f"{labels[0]} ({row.verdict})", color=WORSE)
     axes.set_yticks(range(len(rows)), [row.figure.chart for row in rows])
-    axes.set(xlim=(0, 1.45), ylim=(len(rows) - 0.5, -0.5), xticks=[])
+    axes.set(xlim=(0, 1.55), ylim=(len(rows) - 0.5, -0.5), xticks=[])
     axes.tick_params(length=0)
     axes.spines[:].set_visible(False)
 

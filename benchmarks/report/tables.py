@@ -1,39 +1,33 @@
 """Renders a run as the terminal summary and as Markdown."""
 
-from collections.abc import Iterable
-from itertools import groupby
 from statistics import median
-from textwrap import fill
+from textwrap import fill, wrap
 
-from benchmarks.report.figures import LIMIT, NO_CONSENSUS, USES, Row, Run, amount, number
+from benchmarks.report.figures import LIMIT, Row, Run, amount, number
+from benchmarks.report.sections import SECTIONS, USES, Section
 
 NOISY = 0.1  # above this share of background load, a run should be repeated
-HEAD = ["dengine", "peer", "ratio (95% CI)", "goal"]
-LINE = "{:<34}{:>10}  {:>20}  {:<21} {}"
+HEAD = ["dengine", "peer", "ratio (95% CI)"]
+LINE = "{:<31}{:>10}  {:>27}  {:<23} {}"
+WIDTH = 100
+
+
+def peer_cell(row: Row) -> str:
+    return f"{row.peer} {amount(median(row.theirs), row.figure.unit)}"
 
 
 def cells(row: Row) -> list[str]:
     """Return the row's label and its values under HEAD."""
-    figure, (low, high) = row.figure, row.interval
+    low, high = row.interval
     spread = f" ({number(low)}–{number(high)})" if len(row.ours) > 1 else ""
-    verdict = "met" if row.is_met else "missed"
-    return [
-        figure.label,
-        amount(median(row.ours), figure.unit),
-        f"{figure.peer} {amount(median(row.theirs), figure.unit)}",
-        f"{number(row.ratio)}x{spread}",
-        f"{figure.goal:g}x {verdict}",
-    ]
+    ours = amount(median(row.ours), row.figure.unit)
+    return [row.figure.label, ours, peer_cell(row), f"{number(row.ratio)}x{spread}"]
 
 
-def setup(run: Run, rows: Iterable[Row]) -> list[str]:
-    """Return a line for the machine, and one for the versions of the peers that have a row."""
-
-    def versions(*names: str) -> str:
-        return ", ".join(f"{name} {run.versions[name]}" for name in dict.fromkeys(names))
-
-    peers = versions(*(row.figure.peer.split()[0] for row in rows if row.figure.peer != LIMIT))
-    return [f"{run.machine}, {versions('Python', 'dengine')}", *([peers] if peers else [])]
+def setup(run: Run) -> str:
+    """Return the machine and all versions."""
+    versions = ", ".join(f"{name} {version}" for name, version in run.versions.items())
+    return f"{run.machine}, with {versions}"
 
 
 def noise_warning(run: Run) -> list[str]:
@@ -41,55 +35,56 @@ def noise_warning(run: Run) -> list[str]:
     return [warning] if run.noise > NOISY else []
 
 
-def goals(rows: Iterable[Row]) -> list[str]:
-    """Return a line for each group and each row."""
-    lines: list[str] = []
-    for group, members in groupby(rows, lambda row: row.figure.group):
-        lines.append(LINE.format(group, *([""] * len(HEAD) if lines else HEAD)).rstrip())
-        lines += [LINE.format(f"  {label}", *values) for label, *values in map(cells, members)]
-    return lines
-
-
 def summary(run: Run) -> list[str]:
-    """Return the lines that end a run, which fit on one screen."""
-    rows = [row for row in run.rows() if row.figure.in_summary]
+    """Return the lines that end a run: the main figures, each beside its fastest peer."""
     lines: list[str] = []
-    for group, members in groupby(rows, lambda row: row.figure.group):
-        lines.append(LINE.format(group, *([""] * len(HEAD) if lines else [*HEAD[:-1], ""])))
-        for row in members:
-            label, *values, _ = cells(row)
+    for section in SECTIONS:
+        rows = run.best_rows(figure for figure in section.figures.values() if figure.summary)
+        if rows:
+            head = LINE.format(section.title, "dengine", "fastest peer", "ratio (95% CI)", "")
+            lines.append(section.title if lines else head)
+        for row in rows:
+            label, *values = cells(row)
             lines.append(LINE.format(f"  {label}", *values, row.verdict))
-    return [*map(str.rstrip, lines), *setup(run, rows), *noise_warning(run)]
+    return [
+        *map(str.rstrip, lines),
+        *wrap(setup(run), WIDTH, break_on_hyphens=False),
+        *noise_warning(run),
+    ]
 
 
-def published(row: Row) -> list[str]:
-    """Return the row's cells without its goal, and mark it unless dengine is better."""
-    label, ours, theirs, ratio, _ = cells(row)
-    if row.figure.peer == LIMIT:
-        return [label, ours, "", ""]
-    return [label, ours, theirs, f"**{row.verdict}:** {ratio}" if row.verdict else ratio]
+def published(rows: list[Row]) -> list[str]:
+    """Return the cells of one figure, marked unless dengine is better than the best peer."""
+    best, *others = rows
+    label, ours, theirs, ratio = cells(best)
+    if best.peer == LIMIT:
+        return [label, ours, "", "", ""]
+    marked = f"**{best.verdict}:** {ratio}" if best.verdict else ratio
+    return [label, ours, theirs, marked, "; ".join(map(peer_cell, others))]
 
 
-def markdown(run: Run) -> str:
-    """Return the table of docs/benchmarks.md, followed by the hardware and the versions."""
-    table = [["", *HEAD[:-1]], ["---", "--:", "--:", "--:"]]
-    for group, rows in groupby(run.rows(), lambda row: row.figure.group):
-        table += [[f"**{group}**", "", "", ""], *map(published, rows)]
-    source = f"Measured by `{run.command}` on\n" + ",\nwith ".join(setup(run, run.rows())) + "."
-    source = "\n".join(fill(line, 110, break_on_hyphens=False) for line in source.splitlines())
-    return f"{as_markdown(table)}\n{source}\n"
+def section_table(run: Run, section: Section) -> str:
+    body = [published(run.rows(figure)) for figure in section.figures.values()]
+    head = ["Workload", "dengine", "Best peer", "Ratio (95% CI)", "Other peers"]
+    table = [head, ["---", "--:", "--:", "--:", "---"], *body]
+    has_others = any(line[-1] for line in body)
+    return as_markdown(table if has_others else [line[:-1] for line in table])
+
+
+def markdown(run: Run) -> dict[str, str]:
+    """Return the generated parts of docs/benchmarks.md, by the name in their markers."""
+    source = fill(f"Measured by `{run.command}` on {setup(run)}.", WIDTH, break_on_hyphens=False)
+    parts = {section.title: section_table(run, section) for section in SECTIONS}
+    return parts | {"setup": f"{source}\n"}
 
 
 def headlines(run: Run) -> str:
     """Return the README's table, with each figure beside the fastest peer for the same job."""
-    rows = [row for row in run.rows() if row.figure.peer != NO_CONSENSUS]
     table = [["Use", "Read", "Fastest peer", "Write with fsync", "Fastest peer"], ["---"] * 5]
-    for use, group, *labels in USES:
+    for use, section, *labels in USES:
         table.append([use])
-        for label in labels:
-            peers = (row for row in rows if (row.figure.group, row.figure.label) == (group, label))
-            row = min(peers, key=lambda row: row.ratio)
-            _, ours, theirs, *_ = cells(row)
+        for row in run.best_rows(section.figures[label] for label in labels):
+            _, ours, theirs, _ = cells(row)
             table[-1] += {
                 "": [f"**{ours}**", theirs],
                 "tie": [ours, f"{theirs}, a tie"],

@@ -1,9 +1,9 @@
 """A worker process (see harness/workers.py) that runs a PySyncObj node with a replicated dict.
 
-    python -m benchmarks.rivals.pysyncobj_node INDEX ADDRESS...
+    python -m benchmarks.rivals.pysyncobj_node batched|unbatched INDEX ADDRESS...
 
-PySyncObj has its default settings: it batches commands on a timer in its own thread, and
-acknowledges them from memory. Its journal stays off, because it is never fsynced anyway.
+By default, PySyncObj batches commands on a timer in its own thread. "unbatched" sends each at once.
+It acknowledges them from memory. Its journal stays off, because it is never fsynced anyway.
 """
 
 import json
@@ -15,7 +15,7 @@ from functools import partial
 from itertools import cycle
 from typing import Any
 
-from pysyncobj import SyncObj
+from pysyncobj import SyncObj, SyncObjConf
 from pysyncobj.batteries import ReplDict
 
 from benchmarks.harness.load import Load
@@ -56,10 +56,12 @@ def run(table: ReplDict, load: Load) -> dict[str, Any]:
 
 
 def main() -> None:
-    addresses = sys.argv[2:]
-    own = addresses[int(sys.argv[1])]
+    mode, index, *addresses = sys.argv[1:]
+    own = addresses[int(index)]
+    others = [address for address in addresses if address != own]
     table = ReplDict()
-    node = SyncObj(own, [address for address in addresses if address != own], consumers=[table])
+    config = SyncObjConf(appendEntriesUseBatch=mode == "batched")
+    node = SyncObj(own, others, config, consumers=[table])
 
     def leader() -> int:
         found = eventually(

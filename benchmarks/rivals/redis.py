@@ -1,19 +1,21 @@
-"""Runs Redis servers on loopback with append-only files, and opens redis-py clients."""
+"""Runs Redis servers on loopback with append-only files, and opens clients of them."""
 
 import shutil
 import socket
 import subprocess
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import ExitStack, asynccontextmanager, contextmanager
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager
 from pathlib import Path
 from typing import Any
 
 from benchmarks.harness.load import HOST, Connection
 from benchmarks.harness.pool import AsyncCalls
+from benchmarks.harness.program import installed, present
 from benchmarks.rivals.stores import Loops, method_loops
 from tests.support.cluster import eventually, free_ports
 
 WAIT_S = 20.0
+GLIDE_TIMEOUT_MS = 20_000  # its default of 250 ms would end a run at the first stall
 WAIT_FOR_ONE = b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n"
 
 
@@ -60,6 +62,19 @@ def version() -> str | None:
         return None
     output = subprocess.check_output(["redis-server", "--version"], text=True, timeout=WAIT_S)
     return output.partition("v=")[2].split()[0]
+
+
+def versions() -> dict[str, str]:
+    """Return the versions of the server and its installed clients, or nothing without a server."""
+    found = present(
+        {
+            "Redis": version(),
+            "redis-py": installed("hiredis") and installed("redis"),
+            "valkey-glide": installed("valkey-glide"),
+            "valkey-glide-sync": installed("valkey-glide-sync"),
+        }
+    )
+    return found if "Redis" in found else {}
 
 
 @contextmanager
@@ -124,3 +139,24 @@ async def open_async_client(value: bytes, **address: Any) -> AsyncIterator[Async
 
     async with redis.asyncio.Redis(**address) as client:
         yield {"get": client.get, "put": lambda key: client.set(key, value)}
+
+
+@contextmanager
+def open_glide(value: bytes, port: int) -> Iterator[Loops]:
+    from glide_sync import GlideClient, GlideClientConfiguration, NodeAddress
+
+    config = GlideClientConfiguration([NodeAddress(HOST, port)], request_timeout=GLIDE_TIMEOUT_MS)
+    with closing(GlideClient.create(config)) as client:
+        yield method_loops(client.set, client.get, value)
+
+
+@asynccontextmanager
+async def open_async_glide(value: bytes, port: int) -> AsyncIterator[AsyncCalls]:
+    from glide import GlideClient, GlideClientConfiguration, NodeAddress
+
+    config = GlideClientConfiguration([NodeAddress(HOST, port)], request_timeout=GLIDE_TIMEOUT_MS)
+    client = await GlideClient.create(config)
+    try:
+        yield {"get": client.get, "put": lambda key: client.set(key, value)}
+    finally:
+        await client.close()
