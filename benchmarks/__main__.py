@@ -2,10 +2,10 @@
 
     python -m benchmarks quick      one short round of each, about a minute (make bench-quick)
     python -m benchmarks all        the main job and everyday calls, three minutes (make bench)
-    python -m benchmarks peers      all, with more and longer rounds (make bench-peers)
+    python -m benchmarks peers      every published row, 20 minutes (make bench-peers)
 
 The results are saved as build/bench/MODE.json, or MODE-NAMES.json with --only. The exit status is 1
-if a program failed. A missed goal is not a failure. `quick` gives a program a second attempt, since
+if a program failed. Losing a row is not a failure. `quick` gives a program a second attempt, since
 an overloaded machine can cause an election, which fails the requests in flight.
 """
 
@@ -26,24 +26,38 @@ from benchmarks.report import tables
 from benchmarks.report.figures import Run
 
 COMMANDS = {"quick": "make bench-quick", "all": "make bench", "peers": "make bench-peers"}
-# The arguments of each program for "quick" and "all". "peers" uses the program's defaults.
+# The arguments of each program for "quick" and "all". "peers" uses PUBLISHED_PARTS or none.
+# Those with large stores come last: freeing their memory can stall a virtual machine's fsyncs.
 PROGRAMS = {
     "calls": ("--seconds 0.005", "--seconds 0.1"),
-    "cluster": ("--rounds 1 --seconds 0.2 --keys 1000", "--rounds 3 --seconds 1.5"),
-    "events": ("--rounds 1 --seconds 0.3", "--rounds 3 --seconds 1.5"),
+    "cluster": ("--rounds 1 --seconds 0.2 --tail-seconds 0.2 --keys 1000", "--rounds 3"),
+    "events": ("--rounds 1 --seconds 0.3", "--rounds 3"),
     "failover": ("--rounds 1", "--rounds 3"),
-    "memory": ("--rounds 1 --keys 1000", "--rounds 1"),
-    "embedded": ("--rounds 1 --seconds 0.2 --keys 1000", "--rounds 3 --seconds 1"),
-    "store": ("--rounds 1 --seconds 0.03 --keys 300 --new-keys 10000", "--rounds 3 --seconds 0.2"),
+    "embedded": ("--rounds 1 --seconds 0.2 --keys 1000", "--rounds 3"),
+    "store": ("--rounds 1 --seconds 0.03 --keys 300 --new-keys 10000", "--rounds 3"),
     "tls": ("--rounds 1 --seconds 0.1 --keys 1000", "--rounds 3 --seconds 0.5"),
-    "processes": ("--rounds 1 --seconds 0.03 --keys 300", "--rounds 3 --seconds 0.25"),
-    "readers": ("--rounds 1 --seconds 0.02 --store-mb 1", "--rounds 3 --seconds 0.3"),
-    "remote": ("--rounds 1 --seconds 0.02 --keys 2000", "--rounds 5 --seconds 0.2 --keys 100000"),
-    "local": ("--rounds 1 --seconds 0.01 --keys 2000", "--rounds 5 --seconds 0.1 --keys 200000"),
-    "proxied": ("--rounds 1 --seconds 0.1 --keys 300", "--rounds 5 --seconds 0.7 --keys 3000"),
-    "replicated": ("--rounds 1 --seconds 0.2 --keys 1000", "--rounds 3 --seconds 1"),
+    "processes": ("--rounds 1 --seconds 0.03 --keys 300", "--rounds 3"),
+    "proxied": (
+        "--rounds 1 --seconds 0.1 --tail-seconds 0.1 --keys 300",
+        "--rounds 5 --seconds 0.4 --tail-seconds 0.7 --keys 3000",
+    ),
+    "replicated": ("--rounds 1 --seconds 0.2 --tail-seconds 0.2 --keys 1000", "--rounds 3"),
+    "startup": ("--rounds 1", "--rounds 5"),
+    "local": ("--rounds 1 --seconds 0.01 --keys 2000", "--rounds 7 --seconds 0.04 --keys 100000"),
+    "scans": ("--rounds 1 --seconds 0.02 --keys 2000", "--rounds 7 --seconds 0.05 --keys 100000"),
+    "tasks": ("--rounds 1 --seconds 0.02 --keys 20", "--rounds 5 --seconds 0.15"),
+    "remote": ("--rounds 1 --seconds 0.02 --keys 2000", "--rounds 7 --seconds 0.07 --keys 100000"),
+    "memory": ("--rounds 1 --keys 1000", "--rounds 1"),
+    "readers": ("--rounds 1 --seconds 0.02 --store-mb 1", "--rounds 3"),
+    "opening": ("--rounds 1 --keys 2000", "--rounds 3"),
 }
-MAIN = ("calls", "remote", "local", "proxied")  # what "all" runs unless --only is given
+PUBLISHED_PARTS = {"proxied": "--only DiskFirst", "store": "--strategy DiskFirst"}
+# What each mode runs unless --only is given.
+DEFAULTS = {
+    "quick": set(PROGRAMS),
+    "all": {"calls", "proxied", "local", "scans", "tasks", "remote"},
+    "peers": set(PROGRAMS) - {"calls", "tls"},  # these two have no published row
+}
 # These have no row in the published table, and run only if --only names them.
 DIAGNOSTICS = {
     "idempotency": (
@@ -51,7 +65,6 @@ DIAGNOSTICS = {
         "--rounds 3 --results 3000000",
     ),
     "reopen": ("--rounds 1 --keys 10000", "--rounds 3"),
-    "startup": ("--rounds 1", "--rounds 5"),
 }
 ALIASES = {"http": ["cluster"], "machines": ["embedded"], "peers": ["cluster", "embedded"]}
 
@@ -60,13 +73,13 @@ def select(mode: str, only: Sequence[str]) -> dict[str, list[str]]:
     """Return the arguments of each program to run. Raise ValueError for an unknown name."""
     known = PROGRAMS | DIAGNOSTICS
     names = {name for given in only for name in ALIASES.get(given, [given])}
-    names = names or set(MAIN if mode == "all" else PROGRAMS)
+    names = names or DEFAULTS[mode]
     if unknown := names - set(known):
         raise ValueError(
             f"unknown benchmark {', '.join(sorted(unknown))}; choose from {', '.join(known)}"
         )
     return {
-        name: {"quick": quick, "all": normal, "peers": ""}[mode].split()
+        name: {"quick": quick, "all": normal, "peers": PUBLISHED_PARTS.get(name, "")}[mode].split()
         for name, (quick, normal) in known.items()
         if name in names
     }

@@ -5,6 +5,7 @@ import json
 import subprocess
 import sys
 import time
+import tomllib
 from itertools import cycle
 from pathlib import Path
 
@@ -17,8 +18,11 @@ from benchmarks.harness.arrivals import drive_at
 from benchmarks.harness.load import Connection, drive, skewed
 from benchmarks.harness.program import in_turns
 from benchmarks.harness.sample import Sample
+from benchmarks.harness.servers import Dengine
 from benchmarks.report import tables
-from benchmarks.report.figures import FIGURES, Figure, Row, Run, Unit
+from benchmarks.report.figures import Figure, Row, Run, Unit
+from benchmarks.report.sections import FIGURES
+from benchmarks.rivals.names import APSW, GLIDE, LMDB, SQLITE
 from tests.support.cluster import ROOT
 from tests.support.requirements import needs_program
 
@@ -28,10 +32,9 @@ pytestmark = pytest.mark.long
 def complete_run() -> Run:
     run = Run("make bench-peers", "a machine", versions={"dengine": "0.3.0", "Python": "3.11.7"})
     for figure in FIGURES:
-        run.versions[figure.peer] = "1.2.3"
         ours, theirs = {"s": (0.0123, 0.00456), "/s": (123e3, 456e3), "B": (5e7, 2e7)}[figure.unit]
         run.measurements.setdefault(figure.measurement, {}).update(
-            {"dengine": [ours, ours * 1.1], figure.peer: [theirs, theirs]}
+            {"dengine": [ours, ours * 1.1]} | {peer: [theirs, theirs] for peer in figure.peers}
         )
     return run
 
@@ -50,9 +53,9 @@ def test_skewed_keys_follow_zipfs_law() -> None:
 
 
 def test_the_confidence_interval_ignores_common_drift_and_one_outlier() -> None:
-    figure, drift = Figure("", "", "", "/s", "peer"), range(1, 12)
-    assert Row(figure, [2 * n for n in drift], drift).interval == (2, 2)
-    assert Row(figure, [*drift[:-1], 1000], [1] * 11).interval == (3, 9)
+    figure, drift = Figure("", "", "/s"), range(1, 12)
+    assert Row(figure, "peer", [2 * n for n in drift], drift).interval == (2, 2)
+    assert Row(figure, "peer", [*drift[:-1], 1000], [1] * 11).interval == (3, 9)
 
 
 def test_systems_are_measured_in_turns() -> None:
@@ -134,24 +137,22 @@ def test_a_lost_connection_invalidates_a_round_at_a_fixed_rate() -> None:
 
 
 @pytest.mark.parametrize(
-    ("unit", "ours", "ratio", "met"),
+    ("unit", "ours", "ratio"),
     [
-        ("/s", [1.0, 8.0, 90.0], 2.0, True),
-        ("/s", [1.0, 7.0, 90.0], 1.75, False),
-        ("s", [1.0, 2.0, 90.0], 2.0, True),
-        ("B", [1.0, 8.0, 9.0], 0.5, False),
+        ("/s", [1.0, 8.0, 90.0], 2.0),
+        ("/s", [1.0, 7.0, 90.0], 1.75),
+        ("s", [1.0, 2.0, 90.0], 2.0),
+        ("B", [1.0, 8.0, 9.0], 0.5),
     ],
 )
-def test_the_ratio_of_medians_decides(
-    unit: Unit, ours: list[float], ratio: float, met: bool
-) -> None:
-    row = Row(Figure("", "", "", unit, "peer", goal=2), ours, [4.0] * 3)
-    assert (row.ratio, row.is_met) == (ratio, met)
+def test_the_ratio_of_medians_decides(unit: Unit, ours: list[float], ratio: float) -> None:
+    row = Row(Figure("", "", unit), "peer", ours, [4.0] * 3)
+    assert row.ratio == ratio
 
 
 def test_a_ratio_whose_interval_includes_1_is_a_tie() -> None:
-    figure = Figure("", "", "", "/s", "peer")
-    rows = (Row(figure, ours, [4] * 3) for ours in ([5, 6, 7], [3, 6, 7], [1, 2, 3]))
+    figure = Figure("", "", "/s")
+    rows = (Row(figure, "peer", ours, [4] * 3) for ours in ([5, 6, 7], [3, 6, 7], [1, 2, 3]))
     assert [row.verdict for row in rows] == ["", "tie", "worse"]
 
 
@@ -164,6 +165,8 @@ def test_a_ratio_whose_interval_includes_1_is_a_tie() -> None:
         ("remote", "Client:"),
         ("local", ("connect:", "open:")),
         ("readers", "readers:"),
+        ("scans", "scans:"),
+        ("tasks", "tasks:"),
     ],
 )
 def test_the_programs_of_make_bench_measure_their_figures(tmp_path: Path, name, prefix) -> None:
@@ -181,17 +184,37 @@ def test_the_programs_of_make_bench_measure_their_figures(tmp_path: Path, name, 
 
 def test_the_published_figures_are_those_of_the_recorded_run() -> None:
     run = page.read([ROOT / "benchmarks/published.json"])
-    assert tables.markdown(run) in (ROOT / "docs/benchmarks.md").read_text()
+    document = ROOT / "docs/benchmarks.md"
+    assert page.replaced(document, tables.markdown(run)) == document.read_text()
     assert tables.headlines(run) in (ROOT / "README.md").read_text()
 
 
-@pytest.mark.parametrize("peer", ["lmdb", "SQLite"])
-def test_the_readme_names_the_fastest_peer_for_the_same_job(peer: str) -> None:
+@pytest.mark.parametrize("peer", [LMDB, SQLITE, APSW])
+def test_every_report_names_the_fastest_peer_for_the_same_job(peer: str) -> None:
     run = complete_run()
     run.measurements["connect: put with fsync"] = {
-        name: [1.0 if name == peer else 2.0] for name in ("dengine", "lmdb", "SQLite")
+        name: [1.0 if name == peer else 2.0] for name in ("dengine", LMDB, SQLITE, APSW)
     }
-    run.measurements["Client: put"] = {"dengine": [2.0], "etcd": [3.0], "Redis": [1.0]}
+    run.measurements["Client: put"] = {"dengine": [2.0], "etcd": [3.0], GLIDE: [1.0]}
     client, shared = tables.headlines(run).splitlines()[3:5]
     assert client.endswith("| **2 s** | etcd 3 s |")
     assert shared.endswith(f"| 2 s | **{peer} 1 s** |")
+    summary = [" ".join(line.split()) for line in tables.summary(run)]
+    assert f"put with fsync 2 s {peer} 1 s 0.5x worse" in summary
+    assert f"put 2 s {GLIDE} 1 s 0.5x worse" in summary
+    document = page.replaced(ROOT / "docs/benchmarks.md", tables.markdown(run))
+    assert f"| put with fsync | 2 s | {peer} 1 s | **worse:** 0.5x |" in document
+
+
+def test_a_run_that_lacks_one_peer_is_not_published(tmp_path: Path) -> None:
+    run = complete_run()
+    del run.measurements["connect: get"][APSW]
+    (tmp_path / "run.json").write_text(page.listing(run))
+    with pytest.raises(ValueError, match=r"not measured: connect: get .*apsw"):
+        page.read([tmp_path / "run.json"])
+
+
+def test_measured_clusters_sync_writes_and_serve_linearizable_reads(tmp_path: Path) -> None:
+    raft = tomllib.loads(Dengine(tmp_path).nodes[1].config.read_text())["raft"]
+    assert raft["persistence"] == {"strategy": "DiskFirst"}
+    assert raft["read_consistency"]["default_policy"] == "LinearizableRead"
