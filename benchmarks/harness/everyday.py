@@ -3,6 +3,7 @@
 That process runs this file alone, so that it can import the dengine of another checkout.
 """
 
+import inspect
 import json
 import os
 import random
@@ -24,6 +25,7 @@ LOAD = "load in batches of 500"
 SCAN = "scan of all keys"
 HOT = "get of hot keys"
 LEASE_GET = "get, lease read"
+LEASE_GET_MANY = "get_many of 20, lease read"
 HOT_KEYS = 1000
 PACED = "paced puts"  # a command to a worker, which lasts until the next line of input
 PACED_RATE = 1000  # per second
@@ -75,7 +77,7 @@ def dengine_calls(setup: Setup, keys: list[bytes]) -> Calls:
         with db.lock("job"):
             pass
 
-    return {
+    calls: Calls = {
         LOAD: load,
         "get": lambda: db.get(any_key()),
         HOT: lambda: db.get(hot_key()),
@@ -88,6 +90,10 @@ def dengine_calls(setup: Setup, keys: list[bytes]) -> Calls:
         "transact on 2 keys": lambda: db.transact(partial(swap, any_key(), any_key())),
         "free lock": lock,
     }
+    # The checkout that --against names may lack this argument.
+    if is_client and "consistency" in inspect.signature(db.get_many).parameters:
+        calls[LEASE_GET_MANY] = lambda: db.get_many(some(), consistency="lease")
+    return calls
 
 
 def redis_calls(setup: Setup, keys: list[bytes]) -> Calls:
@@ -113,6 +119,7 @@ def redis_calls(setup: Setup, keys: list[bytes]) -> Calls:
         "get": lambda: db.get(any_key()),
         LEASE_GET: lambda: db.get(any_key()),
         "get_many of 20": lambda: db.mget(some()),
+        LEASE_GET_MANY: lambda: db.mget(some()),
         "put": lambda: db.set(any_key(), VALUE),
         "add": lambda: db.incr("n"),
         "transact on 2 keys": swap,
@@ -140,6 +147,7 @@ def glide_calls(setup: Setup, keys: list[bytes]) -> Calls:
         "get": lambda: db.get(any_key()),
         LEASE_GET: lambda: db.get(any_key()),
         "get_many of 20": lambda: db.mget(some()),
+        LEASE_GET_MANY: lambda: db.mget(some()),
         "put": lambda: db.set(any_key(), VALUE),
         "add": lambda: db.incr("n"),
         "transact on 2 keys": swap,
