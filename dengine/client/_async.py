@@ -122,6 +122,7 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
                 state.calls.taken >= MIN_GETS
                 and not state.groups.pause
                 and seconds >= MIN_TIMEOUT_S
+                and self._latency.seconds < FIRST_WAIT_S / 2  # or the group would be too slow
                 and not _tracing.is_active()  # each call has a span of its own
             ):
                 started = monotonic()

@@ -92,6 +92,8 @@ def test_gets_that_go_alone(node, monkeypatch):
             for consistency in ("lease", "eventual"):
                 assert await client.read(consistency=consistency) == KEYS
             await client.read(timeout=0.9)
+            client._latency.seconds = 100.0
+            assert await client.read() == KEYS
             monkeypatch.setattr("dengine.client._tracing.is_active", lambda: True)
             monkeypatch.setattr(client, "_drive", lambda *_: asyncio.sleep(0))
             await client.read()
@@ -161,6 +163,7 @@ def test_timeout_affects_one_get(node, monkeypatch):
     async def main():
         async with busy_client(node.http) as client:
             monkeypatch.setattr("dengine.client._async.FIRST_WAIT_S", 0.1)
+            client._latency.seconds = 0.0
             with paused(node.process.pid):
                 patient = client.read()
                 [error] = await client.read(KEYS[:1], timeout=1)

@@ -225,7 +225,7 @@ cdef class NodeMemory:
         cdef list fields = []
         cdef bytes bound = None
         serial, r.roots.tree, r.roots.extent = tree
-        r.roots.earliest_ms = UINT64_MAX        # a revision keeps the keys that expire later
+        r.roots.earliest_ms = UINT64_MAX        # no lease is looked up: a pin keeps its keys
         prefix, start, end, total, walk.reverse = of
         cdef bytes low = max(prefix, start), high = lower_of(end, after(prefix))
         cdef size_t remaining = SIZE_MAX if total is None else <size_t>total
