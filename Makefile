@@ -225,7 +225,7 @@ bench: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## latency behind Nginx, and ever
 bench-quick: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## one short round of each benchmark, about a minute
 	$(RUN) -m benchmarks quick $(if $(ONLY),--only $(ONLY))
 
-bench-peers: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## the published figures, 20 minutes: ONLY=
+bench-peers: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## the published figures, 25 minutes: ONLY=
 	$(RUN) -m benchmarks peers $(if $(ONLY),--only $(ONLY))
 
 bench-baseline: $(BUILT_TESTS) $(INSTALLED) ## save the latency of single calls as a baseline: TESTS=
