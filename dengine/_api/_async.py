@@ -18,6 +18,7 @@ from dengine._model.arguments import (
     Fence,
     LeaseOrId,
     as_bytes,
+    check_delete_limit,
     check_key,
     check_range,
     check_watch,
@@ -37,8 +38,9 @@ from dengine._model.types import (
 )
 from dengine._recipes.async_leases import AsyncLease, AsyncLeaseBackend
 from dengine._recipes.async_locks import AsyncLock, lead
+from dengine._recipes.deletions import delete_in_chunks
 from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch, MachineProxy
-from dengine._recipes.locks import fenced
+from dengine._recipes.locks import fenced, fenced_count
 from dengine._recipes.many import fill_batch
 from dengine._recipes.mirrors import IDLE_CHECK_S, AsyncMirror
 from dengine._recipes.once import once_async
@@ -192,7 +194,13 @@ class AsyncDatabase(AsyncLeaseBackend):
         return self._commit(self._writes.delete(key, if_revision, fence), timeout)
 
     def add(
-        self, key: Bytes, n: int = 1, *, ttl: Duration | None = None, timeout: float | None = None
+        self,
+        key: Bytes,
+        n: int = 1,
+        *,
+        ttl: Duration | None = None,
+        fence: Fence | None = None,
+        timeout: float | None = None,
     ) -> Awaitable[int]:
         """Atomically add `n` to a counter and return its new value.
 
@@ -202,12 +210,21 @@ class AsyncDatabase(AsyncLeaseBackend):
             n: The integer to add, 1 by default. It may be negative.
             ttl: The key expires this many seconds after its creation. By default it does not
                 expire.
+            fence: As in `put`.
             timeout: As in `put`.
         """
-        return self._commit(self._writes.add(key, n, ttl), timeout)
+        if fence is None:
+            return self._commit(self._writes.add(key, n, ttl), timeout)
+        add = {"add": {"key": check_key(key), "n": n, "ttl": seconds(ttl)}}
+        return self._commit(fenced_count(self._writes, [add], fence), timeout)
 
     async def touch(
-        self, key: Bytes, ttl: Duration | None, *, timeout: float | None = None
+        self,
+        key: Bytes,
+        ttl: Duration | None,
+        *,
+        fence: Fence | None = None,
+        timeout: float | None = None,
     ) -> bool:
         """Replace the key's TTL or lease with `ttl`, or remove it. Return whether the key exists.
 
@@ -215,12 +232,16 @@ class AsyncDatabase(AsyncLeaseBackend):
 
         Args:
             ttl: The seconds from now until the key expires, or None to keep the key indefinitely.
+            fence: As in `put`.
             timeout: As in `put`.
         """
         key = check_key(key)
         exists = {"key": key, "exists": True}  # a deduplicated retry reports only comparisons
         touch = {"touch": {"key": key, "ttl": seconds(ttl)}}
-        outcome = await self.txn([exists], [touch], timeout=timeout)
+        if fence is None:  # a subclass's `txn` may lack that argument
+            outcome = await self.txn([exists], [touch], timeout=timeout)
+        else:
+            outcome = await self.txn([exists], [touch], fence=fence, timeout=timeout)
         return outcome.succeeded
 
     @overload
@@ -376,6 +397,7 @@ class AsyncDatabase(AsyncLeaseBackend):
         end: Bytes | None = None,
         limit: int | None = None,
         *,
+        fence: Fence | None = None,
         timeout: float | None = None,
     ) -> int:
         """Delete the keys of a range, or only the first `limit`, and return their number.
@@ -388,10 +410,21 @@ class AsyncDatabase(AsyncLeaseBackend):
             start: Only keys that are at least this one.
             end: Only keys below this one.
             limit: At most this many keys. By default there is no limit.
-            timeout: A client applies it to the whole call, and a store or engine to each group.
-                Without it, each group gets the default timeout.
+            fence: As in `put`. Each group checks it, and the first one after the lock was lost
+                raises LeaseLostError.
+            timeout: It applies to each group, except that a client without a fence applies it to
+                the whole call. Without it, each group gets the default timeout.
         """
-        return await self._delete_range(prefix, start, end, limit, timeout)
+        if fence is None:
+            return await self._delete_range(prefix, start, end, limit, timeout)
+
+        def delete(count: int) -> Awaitable[int]:
+            check_delete_limit(count)
+            group = {"prefix": prefix, "start": start, "end": end, "limit": count}
+            operations = [{"delete_range": group}] if count else []
+            return self._commit(fenced_count(self._writes, operations, fence), timeout)
+
+        return await self._run(delete_in_chunks(delete, limit))
 
     # ------------------------------------------------------------------------------- transactions
     def batch(

@@ -15,6 +15,7 @@ from dengine._model.arguments import (
     Fence,
     LeaseOrId,
     as_bytes,
+    check_delete_limit,
     check_key,
     check_range,
     check_watch,
@@ -32,9 +33,10 @@ from dengine._model.types import (
     Page,
     public,
 )
+from dengine._recipes.deletions import delete_in_chunks
 from dengine._recipes.interfaces import Batch, MachineProxy, RangeIterator, Watch
 from dengine._recipes.leases import Lease
-from dengine._recipes.locks import Lock, fenced, lead
+from dengine._recipes.locks import Lock, fenced, fenced_count, lead
 from dengine._recipes.many import fill_batch
 from dengine._recipes.mirrors import IDLE_CHECK_S, Mirror
 from dengine._recipes.once import once
@@ -188,7 +190,13 @@ class Database(DictOperations):
         return self._commit(self._writes.delete(key, if_revision, fence), timeout)
 
     def add(
-        self, key: Bytes, n: int = 1, *, ttl: Duration | None = None, timeout: float | None = None
+        self,
+        key: Bytes,
+        n: int = 1,
+        *,
+        ttl: Duration | None = None,
+        fence: Fence | None = None,
+        timeout: float | None = None,
     ) -> int:
         """Atomically add `n` to a counter and return its new value.
 
@@ -198,23 +206,38 @@ class Database(DictOperations):
             n: The integer to add, 1 by default. It may be negative.
             ttl: The key expires this many seconds after its creation. By default it does not
                 expire.
+            fence: As in `put`.
             timeout: As in `put`.
         """
-        return self._commit(self._writes.add(key, n, ttl), timeout)
+        if fence is None:
+            return self._commit(self._writes.add(key, n, ttl), timeout)
+        add = {"add": {"key": check_key(key), "n": n, "ttl": seconds(ttl)}}
+        return self._commit(fenced_count(self._writes, [add], fence), timeout)
 
-    def touch(self, key: Bytes, ttl: Duration | None, *, timeout: float | None = None) -> bool:
+    def touch(
+        self,
+        key: Bytes,
+        ttl: Duration | None,
+        *,
+        fence: Fence | None = None,
+        timeout: float | None = None,
+    ) -> bool:
         """Replace the key's TTL or lease with `ttl`, or remove it. Return whether the key exists.
 
         This counts as a put of the same value, so it creates a revision and notifies watches.
 
         Args:
             ttl: The seconds from now until the key expires, or None to keep the key indefinitely.
+            fence: As in `put`.
             timeout: As in `put`.
         """
         key = check_key(key)
         exists = {"key": key, "exists": True}  # a deduplicated retry reports only comparisons
         touch = {"touch": {"key": key, "ttl": seconds(ttl)}}
-        outcome = self.txn([exists], [touch], timeout=timeout)
+        if fence is None:  # a subclass's `txn` may lack that argument
+            outcome = self.txn([exists], [touch], timeout=timeout)
+        else:
+            outcome = self.txn([exists], [touch], fence=fence, timeout=timeout)
         return outcome.succeeded
 
     @overload
@@ -370,6 +393,7 @@ class Database(DictOperations):
         end: Bytes | None = None,
         limit: int | None = None,
         *,
+        fence: Fence | None = None,
         timeout: float | None = None,
     ) -> int:
         """Delete the keys of a range, or only the first `limit`, and return their number.
@@ -382,10 +406,21 @@ class Database(DictOperations):
             start: Only keys that are at least this one.
             end: Only keys below this one.
             limit: At most this many keys. By default there is no limit.
-            timeout: A client applies it to the whole call, and a store or engine to each group.
-                Without it, each group gets the default timeout.
+            fence: As in `put`. Each group checks it, and the first one after the lock was lost
+                raises LeaseLostError.
+            timeout: It applies to each group, except that a client without a fence applies it to
+                the whole call. Without it, each group gets the default timeout.
         """
-        return self._delete_range(prefix, start, end, limit, timeout)
+        if fence is None:
+            return self._delete_range(prefix, start, end, limit, timeout)
+
+        def delete(count: int) -> int:
+            check_delete_limit(count)
+            group = {"prefix": prefix, "start": start, "end": end, "limit": count}
+            operations = [{"delete_range": group}] if count else []
+            return self._commit(fenced_count(self._writes, operations, fence), timeout)
+
+        return self._run(delete_in_chunks(delete, limit))
 
     # ------------------------------------------------------------------------------- transactions
     def batch(

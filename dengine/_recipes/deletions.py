@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 
 from dengine._model.outcomes import partial_delete_error
 from dengine._recipes.blocking import resolve
-from dengine.errors import Error
+from dengine.errors import Error, LeaseLostError
 
 DELETE_CHUNK = 10_000  # maximum keys that one log entry deletes
 
@@ -26,6 +26,11 @@ async def delete_in_chunks(delete: Callable[[int], int | Awaitable[int]], limit:
                 return deleted
         return deleted + await resolve(delete(limit - deleted if deleted else limit))
     except Error as error:
+        if deleted and isinstance(error, LeaseLostError):
+            raise LeaseLostError(
+                f"the lock was lost after {deleted} keys of the range were deleted; acquire it "
+                "again to delete the rest"
+            ) from error
         if deleted:
             raise partial_delete_error(deleted) from error
         raise

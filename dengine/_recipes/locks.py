@@ -33,14 +33,14 @@ from inspect import (
     signature,
 )
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Never, Self, TypeVar
 
-from dengine._model.arguments import Duration, as_bytes, check_fence
+from dengine._model.arguments import Duration, Fence, as_bytes, check_fence
 from dengine._model.interrupts import ignoring_watch_timeout
 from dengine._model.names import WAITERS as WAITERS
 from dengine._model.outcomes import Operations, Outcome, fence_error
-from dengine._model.types import Bytes, public
-from dengine._recipes.backend import QueuePosition
+from dengine._model.types import Bytes, Write, public
+from dengine._recipes.backend import QueuePosition, Writes
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.lease_state import (
     ENDED,
@@ -550,12 +550,12 @@ class Lock(BaseLock[threading.Event]):
 
 
 def fenced(
-    build: Callable[[Operations, Operations, Operations], T],
+    build: Callable[[Operations, Operations, Operations], Write[Outcome]],
     compare: Operations,
     then: Operations,
     otherwise: Operations,
     fence: object,
-) -> T:
+) -> Write[Outcome]:
     """Build a transaction that runs only while the lock `fence` is held.
 
     `build` returns a request with a `result` function, which is wrapped to raise LeaseLostError.
@@ -566,25 +566,46 @@ def fenced(
     held = {"prefix": name + WAITERS, "oldest": token}
     # A full node accepts deletes, but no nested transaction.
     nested = [{"txn": {"compare": [held], "then": otherwise}}] if otherwise else []
-    request: Any = build([held, *(compare or ())], then, nested)
+    request = build([held, *(compare or ())], then, nested)
 
-    def result(response: Any) -> Outcome:
-        outcome: Outcome = request.result(response)
+    def result(response: Never) -> Outcome:
+        outcome = request.result(response)
         if outcome.succeeded:
             return outcome
-        if failed_comparison(response) == 0:
+        if number_in(response) == 0:
             raise fence_error(name, token)
         # The only result of `otherwise` is that of the nested transaction.
         return Outcome(False, outcome.revision, outcome.results and outcome.results[0].results)
 
-    return cast("T", request._replace(result=result))
+    return with_result(request, result)
 
 
-def failed_comparison(response: Any) -> int:
-    """Return its index from the core's result or an HTTP response. A deduplicated retry has it."""
+def fenced_count(writes: Writes, operations: Operations, fence: Fence) -> Write[int]:
+    """Build a fenced `add` or `delete_range`, whose result even a deduplicated retry has."""
+    write = fenced(writes.txn, (), operations, (), fence)
+
+    def result(response: Never) -> int:
+        write.result(response)  # raises LeaseLostError
+        return number_in(response)
+
+    return with_result(write, result)
+
+
+def with_result(write: Any, result: Callable[[Never], T]) -> Write[T]:
+    """Return a copy of a write of either backend, with another converter of its response."""
+    copy: Write[T] = write._replace(result=result)
+    return copy
+
+
+def number_in(response: Any) -> int:
+    """Return the index of a transaction's failed comparison, or else its last operation's count.
+
+    `response` is the core's result or an HTTP response. A deduplicated retry has the number too.
+    """
     if hasattr(response, "body"):
         return int(json.loads(response.body)["number"])
-    return int(response.number)
+    number: int = response.number  # unsigned
+    return number - 2**64 if number >= 2**63 else number
 
 
 def lead(new_lock: Callable[[], Lock], main: Callable[..., T]) -> T:

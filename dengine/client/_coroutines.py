@@ -10,7 +10,9 @@ from dengine._model.arguments import (
     Duration,
     Fence,
     LeaseOrId,
+    check_key,
     check_range,
+    seconds,
 )
 from dengine._model.outcomes import Operations, Outcome
 from dengine._model.types import (
@@ -21,7 +23,7 @@ from dengine._model.types import (
     Item,
     Page,
 )
-from dengine._recipes.locks import fenced
+from dengine._recipes.locks import fenced, fenced_count
 
 T = TypeVar("T")
 
@@ -134,7 +136,13 @@ class Coroutines(AsyncDatabase):
         return await self._commit(self._writes.delete(key, if_revision, fence), timeout)
 
     async def add(
-        self, key: Bytes, n: int = 1, *, ttl: Duration | None = None, timeout: float | None = None
+        self,
+        key: Bytes,
+        n: int = 1,
+        *,
+        ttl: Duration | None = None,
+        fence: Fence | None = None,
+        timeout: float | None = None,
     ) -> int:
         """Atomically add `n` to a counter and return its new value.
 
@@ -144,9 +152,13 @@ class Coroutines(AsyncDatabase):
             n: The integer to add, 1 by default. It may be negative.
             ttl: The key expires this many seconds after its creation. By default it does not
                 expire.
+            fence: As in `put`.
             timeout: As in `put`.
         """
-        return await self._commit(self._writes.add(key, n, ttl), timeout)
+        if fence is None:
+            return await self._commit(self._writes.add(key, n, ttl), timeout)
+        add = {"add": {"key": check_key(key), "n": n, "ttl": seconds(ttl)}}
+        return await self._commit(fenced_count(self._writes, [add], fence), timeout)
 
     async def count(
         self,

@@ -23,7 +23,7 @@ from dengine._model.arguments import (
 )
 from dengine._model.outcomes import Operations, Outcome, conflict, fence_error
 from dengine._model.types import Bytes, Consistency, Entry
-from dengine._recipes.locks import WAITERS, failed_comparison
+from dengine._recipes.locks import WAITERS, number_in
 from dengine.client._commands import kv
 from dengine.client._commands.kv import Request, idempotency_header
 from dengine.client._commands.ranges import bytes_in, messages
@@ -234,7 +234,7 @@ def batch(
         if written := SUCCEEDED.match(response.body):  # its results say nothing more
             return Outcome(True, int(written["revision"]), None)
         found = conditions.result(response)
-        if not found.succeeded and fence is not None and failed_comparison(response) == 0:
+        if not found.succeeded and fence is not None and number_in(response) == 0:
             raise fence_error(name, token)
         return found
 
