@@ -31,12 +31,15 @@ BLOCKING = {  # regular expressions, applied in order
 SOURCES = {  # with further replacements, which are applied first
     "_api/_async.py": {
         r"`Engine`": "`Store`",
+        r"import asyncio.*": "import time",
+        r"asyncio\.sleep": "time.sleep",
         r"-> type\[M\]": "-> M",
         r", AsyncLeaseBackend\n": "\nfrom dengine._api.mapping import DictOperations\n",
         r"AsyncLeaseBackend": "DictOperations",
     },
     "_recipes/async_lease_requests.py": {},
     "_recipes/async_stores.py": {},
+    "_recipes/async_takes.py": {},
     "_recipes/backend/_async.py": {
         r"return coroutine": "return run_blocking(coroutine)",
     },

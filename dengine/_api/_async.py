@@ -6,6 +6,7 @@ A method that is one call of the backend is a plain `def`, so that an Engine sta
 # ruff: noqa: ASYNC109 - unlike asyncio.timeout, `timeout` reports whether a write was sent
 from __future__ import annotations
 
+import asyncio
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -25,6 +26,7 @@ from dengine._model.arguments import (
     pairs_of,
     seconds,
 )
+from dengine._model.compat import overrides
 from dengine._model.outcomes import Operations, Outcome
 from dengine._model.types import (
     MAX_PAGE_ITEMS,
@@ -44,10 +46,11 @@ from dengine._recipes.locks import fenced, fenced_count
 from dengine._recipes.many import fill_batch
 from dengine._recipes.mirrors import IDLE_CHECK_S, AsyncMirror
 from dengine._recipes.once import once_async
-from dengine._recipes.transact import Retries
+from dengine._recipes.transact import Retries, backoff
 from dengine._recipes.transact._async import AsyncReader, AsyncTransaction, run_async
+from dengine._system.clock import monotonic
 from dengine._values.codecs import CodecName, checked_codec
-from dengine.errors import ConflictError, TooLargeError
+from dengine.errors import ConflictError, NotProposedError, RequestError, TooLargeError
 from dengine.typed._async import AsyncTyped
 from dengine.typed._base import NO_DEFAULT
 
@@ -57,6 +60,7 @@ if TYPE_CHECKING:
 
     from dengine._machines.base import Machine
 
+POP_CONFLICTS = 3  # after which `pop` reads and deletes in one commit
 T = TypeVar("T")
 M = TypeVar("M", bound="Machine")
 
@@ -253,10 +257,28 @@ class AsyncDatabase(AsyncLeaseBackend):
 
         If the key does not exist, return `default`, or raise KeyError if none was given.
         """
+        conflicts = 0
+        may_take = True
         while (entry := await self.entry(key, consistency="linearizable")) is not None:
+            began = monotonic()
             with suppress(ConflictError):  # a concurrent write; try again
                 if await self.delete(key, if_revision=entry.mod_revision):
                     return entry.value
+            conflicts += 1
+            if conflicts < POP_CONFLICTS:
+                continue
+            pause = backoff(monotonic() - began, conflicts - POP_CONFLICTS)
+            if may_take and not overrides(self, "entry", "delete"):
+                try:
+                    value = await self._take(as_bytes(key), entry.revision)
+                    if value is None:
+                        break
+                    return value
+                except NotProposedError:  # the next read shows whether the nodes are down
+                    pass
+                except RequestError:  # as for a token without the right to watch
+                    may_take = False
+            await asyncio.sleep(pause)
         if default is NO_DEFAULT:
             raise KeyError(key)
         return default

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from abc import abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -22,6 +23,7 @@ from dengine._model.arguments import (
     pairs_of,
     seconds,
 )
+from dengine._model.compat import overrides
 from dengine._model.outcomes import Operations, Outcome
 from dengine._model.types import (
     MAX_PAGE_ITEMS,
@@ -40,10 +42,11 @@ from dengine._recipes.locks import Lock, fenced, fenced_count, lead
 from dengine._recipes.many import fill_batch
 from dengine._recipes.mirrors import IDLE_CHECK_S, Mirror
 from dengine._recipes.once import once
-from dengine._recipes.transact import Retries
+from dengine._recipes.transact import Retries, backoff
 from dengine._recipes.transact._sync import Reader, Transaction, run
+from dengine._system.clock import monotonic
 from dengine._values.codecs import CodecName, checked_codec
-from dengine.errors import ConflictError, TooLargeError
+from dengine.errors import ConflictError, NotProposedError, RequestError, TooLargeError
 from dengine.typed._base import NO_DEFAULT
 from dengine.typed._sync import Typed
 
@@ -53,6 +56,7 @@ if TYPE_CHECKING:
 
     from dengine._machines.base import Machine
 
+POP_CONFLICTS = 3  # after which `pop` reads and deletes in one commit
 T = TypeVar("T")
 M = TypeVar("M", bound="Machine")
 
@@ -249,10 +253,28 @@ class Database(DictOperations):
 
         If the key does not exist, return `default`, or raise KeyError if none was given.
         """
+        conflicts = 0
+        may_take = True
         while (entry := self.entry(key, consistency="linearizable")) is not None:
+            began = monotonic()
             with suppress(ConflictError):  # a concurrent write; try again
                 if self.delete(key, if_revision=entry.mod_revision):
                     return entry.value
+            conflicts += 1
+            if conflicts < POP_CONFLICTS:
+                continue
+            pause = backoff(monotonic() - began, conflicts - POP_CONFLICTS)
+            if may_take and not overrides(self, "entry", "delete"):
+                try:
+                    value = self._take(as_bytes(key), entry.revision)
+                    if value is None:
+                        break
+                    return value
+                except NotProposedError:  # the next read shows whether the nodes are down
+                    pass
+                except RequestError:  # as for a token without the right to watch
+                    may_take = False
+            time.sleep(pause)
         if default is NO_DEFAULT:
             raise KeyError(key)
         return default

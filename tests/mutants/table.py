@@ -2013,4 +2013,24 @@ MUTANTS = {
         "Clients",
         ("tests/client/test_groups.py::test_forbidden_key_affects_one_get",),
     ),
+    1450: Mutant(
+        "pop takes a lost response for a missing key",
+        "Clients",
+        ("tests/client/test_pop.py::test_watch_supplies_the_value_of_a_lost_response",),
+    ),
+    1451: Mutant(
+        "pop returns the previous value of another write",
+        "Clients",
+        ("tests/client/test_pop.py::test_watch_supplies_the_value_of_a_lost_response",),
+    ),
+    1452: Mutant(
+        "pop goes on after it has lost a value",
+        "Clients",
+        ("tests/client/test_pop.py::test_value_that_cannot_be_recovered_is_an_error",),
+    ),
+    1453: Mutant(
+        "a client's pop deletes before it has a watch",
+        "Clients",
+        ("tests/client/test_pop.py::test_popped_counts_add_up",),
+    ),
 }

@@ -12,6 +12,7 @@ from dengine._core.calls import writes
 from dengine._core.calls.store import as_bytes
 from dengine._local.read_view import AsyncPinReader
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS, Bytes, Consistency, Item
+from dengine._recipes.async_takes import EVENT_WAIT_S, take
 from dengine._recipes.backend import Writes
 from dengine._recipes.backend._async import AsyncBackend
 from dengine._recipes.blocking import resolve
@@ -49,6 +50,12 @@ class AsyncCoreBackend(AsyncBackend):
             return self._commit(writes.clear(prefix, start, end, count), timeout)
 
         return self._run(delete_in_chunks(delete, limit))
+
+    def _take(self, key: bytes, since: int) -> Awaitable[bytes | None]:
+        def watch(revision: int) -> AsyncWatch:
+            return self._watch((key, None, None, None), revision, True, EVENT_WAIT_S)
+
+        return take(self, key, watch)
 
     async def _reader(self, timeout: float | None) -> tuple[AsyncReader, bool]:
         return AsyncPinReader(await self._pin(consistency="linearizable", timeout=timeout)), True

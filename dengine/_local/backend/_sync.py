@@ -14,6 +14,7 @@ from dengine._recipes.backend._sync import Backend
 from dengine._recipes.deletions import delete_in_chunks
 from dengine._recipes.interfaces import Batch, Watch
 from dengine._recipes.mirrors import State
+from dengine._recipes.takes import EVENT_WAIT_S, take
 from dengine._recipes.transact._sync import Reader
 
 if TYPE_CHECKING:
@@ -45,6 +46,12 @@ class CoreBackend(Backend):
             return self._commit(writes.clear(prefix, start, end, count), timeout)
 
         return self._run(delete_in_chunks(delete, limit))
+
+    def _take(self, key: bytes, since: int) -> bytes | None:
+        def watch(revision: int) -> Watch:
+            return self._watch((key, None, None, None), revision, True, EVENT_WAIT_S)
+
+        return take(self, key, watch)
 
     def _reader(self, timeout: float | None) -> tuple[Reader, bool]:
         return PinReader(self._pin(consistency="linearizable", timeout=timeout)), True

@@ -45,6 +45,13 @@ class AsyncBackend(ABC):
         timeout: float | None,
     ) -> Awaitable[int]: ...
 
+    @abstractmethod
+    def _take(self, key: bytes, since: int) -> Awaitable[bytes | None]:
+        """Delete a key and return its value in one commit. `since` is a recent revision.
+
+        After a RequestError or NotProposedError, nothing was changed.
+        """
+
     def _transact_timeout(self, timeout: float | None) -> float | None:
         """Return the timeout of each request that `transact` makes."""
         return timeout

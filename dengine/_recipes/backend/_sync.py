@@ -46,6 +46,13 @@ class Backend(ABC):
         timeout: float | None,
     ) -> int: ...
 
+    @abstractmethod
+    def _take(self, key: bytes, since: int) -> bytes | None:
+        """Delete a key and return its value in one commit. `since` is a recent revision.
+
+        After a RequestError or NotProposedError, nothing was changed.
+        """
+
     def _transact_timeout(self, timeout: float | None) -> float | None:
         """Return the timeout of each request that `transact` makes."""
         return timeout

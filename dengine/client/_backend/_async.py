@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Iterable
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dengine import errors
@@ -13,6 +13,7 @@ from dengine._api._async import AsyncDatabase
 from dengine._model.arguments import RangeArguments, check_consistency, check_keys
 from dengine._model.outcomes import failure
 from dengine._model.types import Bytes, Consistency, Entry, Item, Page
+from dengine._recipes.async_takes import EVENT_WAIT_S, take
 from dengine._recipes.backend import LOCK_VERSION, QueuePosition, RangePart, WatchedKeys, Writes
 from dengine._recipes.deletions import delete_in_chunks
 from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch, MachineProxy
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from dengine._machines.base import Machine
 
 VERSION_CACHE_S = 60.0
+OPEN_WATCH_S = 2.0  # for `pop`, which can do without the watch
 T = TypeVar("T")
 
 
@@ -91,6 +93,21 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
         if timeout is not None:  # it covers the whole call, so the node makes the commits
             return await delete(limit)
         return await self._run(delete_in_chunks(delete, limit))
+
+    async def _take(self, key: bytes, since: int) -> bytes | None:
+        """A lost response is common here, so this first makes sure that it can watch the key."""
+
+        def watch(_: int) -> AsyncWatch:
+            return self._open_watch(
+                state, lambda each: self._drive(each, EVENT_WAIT_S), EVENT_WAIT_S
+            )
+
+        with closing(WatchState(key, None, None, None, since, True, self._silence)) as state:
+            try:
+                state.begin(await self._request(state.request(), OPEN_WATCH_S))
+            except errors.UnavailableError as error:
+                raise errors.NotProposedError(f"nothing was changed, because {error}") from None
+            return await take(self, key, watch)
 
     # -------------------------------------------------------------------------------------- reads
     def _get(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Iterable
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dengine import errors
@@ -17,6 +17,7 @@ from dengine._recipes.deletions import delete_in_chunks
 from dengine._recipes.interfaces import MachineProxy, RangeIterator, Watch
 from dengine._recipes.locks import RETRY_DELAY_S, key_ahead
 from dengine._recipes.mirrors import State
+from dengine._recipes.takes import EVENT_WAIT_S, take
 from dengine._recipes.transact import Bounds, KeyValue, Read
 from dengine._recipes.transact._sync import Reader
 from dengine._system.clock import monotonic
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from dengine._machines.base import Machine
 
 VERSION_CACHE_S = 60.0
+OPEN_WATCH_S = 2.0  # for `pop`, which can do without the watch
 T = TypeVar("T")
 
 
@@ -88,6 +90,21 @@ class HttpBackend(BaseClient, Database):
         if timeout is not None:  # it covers the whole call, so the node makes the commits
             return delete(limit)
         return self._run(delete_in_chunks(delete, limit))
+
+    def _take(self, key: bytes, since: int) -> bytes | None:
+        """A lost response is common here, so this first makes sure that it can watch the key."""
+
+        def watch(_: int) -> Watch:
+            return self._open_watch(
+                state, lambda each: self._drive(each, EVENT_WAIT_S), EVENT_WAIT_S
+            )
+
+        with closing(WatchState(key, None, None, None, since, True, self._silence)) as state:
+            try:
+                state.begin(self._request(state.request(), OPEN_WATCH_S))
+            except errors.UnavailableError as error:
+                raise errors.NotProposedError(f"nothing was changed, because {error}") from None
+            return take(self, key, watch)
 
     # -------------------------------------------------------------------------------------- reads
     def _get(
