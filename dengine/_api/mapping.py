@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Iterator, Sequence
 from itertools import chain, filterfalse
@@ -11,8 +12,10 @@ from dengine._model.arguments import MAX_KEYS
 from dengine._model.types import Bytes
 from dengine._recipes.leases import LeaseBackend
 from dengine._recipes.locks import WAITERS, is_lock_key
-from dengine._recipes.transact import after, backoff
+from dengine._recipes.transact import after, backoff, key_lock
 from dengine.errors import NoSpaceError
+
+POPITEM_TURN_S = 1.0  # the longest wait for another thread, whose request may be stuck
 
 
 class DictOperations(LeaseBackend):
@@ -49,16 +52,30 @@ class DictOperations(LeaseBackend):
 
     def popitem(self) -> tuple[bytes, bytes]:
         """Delete the first key and return it with its value. Raise KeyError if there is none."""
+        # All callers want the same key, so the threads of a process take turns.
+        turn = key_lock((id(self), "popitem"), threading.Lock)
+        has_turn = turn.lock.acquire(timeout=POPITEM_TURN_S)
+        try:
+            return self._pop_first_key()
+        finally:
+            if has_turn:
+                turn.lock.release()
+
+    def _pop_first_key(self) -> tuple[bytes, bytes]:
         conflicts = 0
         began = time.monotonic()
         while key := next(filterfalse(self._is_lock, chain.from_iterable(self._pages(1))), None):
-            if (value := self.pop(key, None)) is not None:
+            if (value := self._pop_any_key(key)) is not None:
                 return key, value
             conflicts += 1
             time.sleep(backoff(time.monotonic() - began, conflicts))
             began = time.monotonic()
         locks = " except for the keys of locks" if len(self) else ""
         raise KeyError(f"the store is empty{locks}")
+
+    def _pop_any_key(self, key: bytes) -> bytes | None:
+        """Pop a key that the caller has not chosen. Return None if another write came first."""
+        return self.pop(key, None)
 
     def clear(self) -> None:
         """Delete all keys except those of locks, in batches that need little memory."""

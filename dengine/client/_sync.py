@@ -25,7 +25,7 @@ from dengine._system.readiness import is_readable, wait
 from dengine.client._auth import File
 from dengine.client._backend._sync import HttpBackend
 from dengine.client._base import BaseClientWatch
-from dengine.client._commands import kv
+from dengine.client._commands import kv, txn
 from dengine.client._commands.batch import LIMITS, ClientBatch
 from dengine.client._commands.kv import Request
 from dengine.client._commands.ranges import Rows
@@ -151,6 +151,17 @@ class Client(HttpBackend, Database):
         return self._request(kv.delete(key, if_revision, fence), timeout)
 
     # ------------------------------------------------------------------------------------ backend
+    def _pop_any_key(self, key: bytes) -> bytes | None:
+        if kv.passes_proxies(key) or compat.overrides(self, "pop", "entry", "delete"):
+            return super()._pop_any_key(key)
+        read = self._request(txn.request((), [{"entry": {"key": key}}], ()), None)
+        entry: Entry | None = read.results[0] if read.results else None
+        if entry is None:
+            return None
+        unchanged = {"key": key, "revision": entry.mod_revision}
+        outcome = self._request(txn.request([unchanged], [{"delete": {"key": key}}], ()), None)
+        return entry.value if outcome.succeeded else None
+
     def _batch(
         self, if_revisions: Mapping[Bytes, int] | None, fence: Fence | None, timeout: float | None
     ) -> Batch:

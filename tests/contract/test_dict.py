@@ -8,7 +8,7 @@ import pytest
 
 import dengine
 from dengine import errors
-from tests.contract.blocking import Blocking
+from tests.contract.blocking import Blocking, unwrapped
 from tests.support.cluster import free_ports
 
 
@@ -76,6 +76,22 @@ def test_concurrent_callers_agree(db):
         [winner] = {*pool.map(lambda n: db.setdefault("k", str(n)), range(8))}
         popped = [*pool.map(lambda _: db.pop("k", None), range(8))]
     assert [each for each in popped if each] == [winner]
+
+
+def test_pop_of_a_key_that_changes_before_every_delete(db, monkeypatch):
+    def conflict(*_, **__):
+        raise errors.ConflictError("another write came first")
+
+    for value in (b"\xff", b""):
+        db.put("k", value)
+        monkeypatch.setitem(vars(unwrapped(db)), "delete", conflict)
+        assert (db.pop("k"), db.pop("k", None)) == (value, None)
+
+
+def test_popitem_of_keys_that_a_proxy_refuses_in_a_path(blocking):
+    data = {b"../../a": b"1", b"b\0": b"", b"\xfe" * 4096: b"3"}
+    blocking.update(data)
+    assert [blocking.popitem() for _ in data] == [*data.items()]
 
 
 def test_operators(blocking):

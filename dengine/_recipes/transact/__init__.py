@@ -246,8 +246,7 @@ class Retries:
         self.conflicts += 1
         if self.conflicts > 1 or retrying.get():  # a nested call must not wait for its caller
             return None
-        name = id(self.backend), scope, record.contested()
-        return _key_locks.setdefault(name, KeyLock(new_lock()))
+        return key_lock((id(self.backend), scope, record.contested()), new_lock)
 
     def pause(self) -> float:
         """Return the seconds to wait before the next run. Raise ConflictError once time is up."""
@@ -288,6 +287,11 @@ _key_locks: weakref.WeakValueDictionary[object, KeyLock[Any]] = weakref.WeakValu
 retrying = ContextVar("retrying", default=False)
 _random = random.SystemRandom()  # a forked or seeded generator would back off in lockstep
 call_after_fork(_key_locks.clear)
+
+
+def key_lock(name: object, new_lock: Callable[[], T]) -> KeyLock[T]:
+    """Return this process's lock of that name. It exists for as long as a caller keeps it."""
+    return _key_locks.setdefault(name, KeyLock(new_lock()))
 
 
 def not_awaitable(result: T) -> T:

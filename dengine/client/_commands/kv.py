@@ -30,6 +30,7 @@ from dengine.client._response import NOT_FROM_NODE, revision_in
 T = TypeVar("T")
 ESCAPES = [quote(bytes([byte]), safe="") for byte in range(256)]  # faster than quote on each key
 PLAIN = bytes(byte for byte in range(256) if len(ESCAPES[byte]) == 1) + b"/"
+SAFE_KEY_BYTES = 2048  # fit in a request line of 8 KiB, even if each is escaped
 WRITTEN = b'{"revision":'  # how a node's response to a put begins
 
 
@@ -204,6 +205,11 @@ def _revision(response: Response) -> int:
 
 def _deleted(response: Response) -> bool:
     return bool(json.loads(response.body)["deleted"])
+
+
+def passes_proxies(key: bytes) -> bool:
+    """Return whether the key is safe in a path. Proxies refuse NUL, '..' and long URLs."""
+    return len(key) <= SAFE_KEY_BYTES and b"\0" not in key and b".." not in key.split(b"/")
 
 
 def escaped(data: bytes) -> str:
