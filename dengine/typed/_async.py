@@ -97,6 +97,7 @@ class AsyncTyped(AsyncTypedBase[T]):
         *,
         default: T = NO_DEFAULT,
         ttl: Duration | None = None,
+        fence: Fence | None = None,
     ) -> T:
         """Atomically replace the key's value with `function(value)`, and return the new value.
 
@@ -107,6 +108,7 @@ class AsyncTyped(AsyncTypedBase[T]):
                 KeyError is raised.
             ttl: The key's new time to live. Like every write, this replaces the old one, so by
                 default the key no longer expires.
+            fence: A lock, or its (name, token) pair. Write only while that lock is held.
         """
 
         async def read(t: AsyncTypedTransaction[T]) -> T:
@@ -129,7 +131,9 @@ class AsyncTyped(AsyncTypedBase[T]):
             t.put(key, new, ttl=ttl)
             return new
 
-        return await self.transact(change)
+        if fence is None:  # an override of `transact` may not take it
+            return await self.transact(change)
+        return await self.transact(change, fence=fence)
 
     async def transact(
         self,
@@ -228,16 +232,7 @@ class AsyncTyped(AsyncTypedBase[T]):
     async def pop(self, key: str, default: R) -> T | R: ...
     async def pop(self, key: str, default: object = NO_DEFAULT) -> Any:
         """Delete a key and return its value. Only one of several concurrent callers gets it."""
-
-        async def take(t: AsyncTypedTransaction[T]) -> object:
-            if (value := await t.get(key, NO_DEFAULT)) is not NO_DEFAULT:
-                del t[key]
-                return value
-            if default is NO_DEFAULT:
-                raise KeyError(key)
-            return default
-
-        return await self.transact(take)
+        return await self.transact(lambda t: t.pop(key, default))
 
     async def popitem(self) -> tuple[str, T]:
         """Delete the first key and return it with its value. Raise KeyError if there is none."""
@@ -317,6 +312,26 @@ class AsyncTypedTransaction(AsyncTransactionBase[T]):
     ) -> None:
         """Set a key when the transaction commits."""
         self._transaction.put(*self._view._encode(key, value), ttl=ttl, lease=lease)
+
+    def delete(self, key: str) -> None:
+        """Delete a key, if it exists, when the transaction commits. This does not read the key."""
+        del self[key]
+
+    @overload
+    async def pop(self, key: str) -> T: ...
+    @overload
+    async def pop(self, key: str, default: R) -> T | R: ...
+    async def pop(self, key: str, default: object = NO_DEFAULT) -> Any:
+        """Return the key's value, and delete the key when the transaction commits.
+
+        If the key does not exist, return `default`, or raise KeyError if none was given.
+        """
+        if (value := await self.get(key, NO_DEFAULT)) is not NO_DEFAULT:
+            del self[key]
+            return value
+        if default is NO_DEFAULT:
+            raise KeyError(key)
+        return default
 
     def __setitem__(self, key: str, value: T) -> None:
         self.put(key, value)

@@ -26,6 +26,7 @@ from dengine._model.names import WAITERS
 from dengine._model.types import PAGE_ITEMS, Event, public
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.interfaces import AsyncRangeIterator, RangeIterator
+from dengine._recipes.transact import NotIterable
 from dengine._values.codecs import CodecName, checked_codec
 
 if TYPE_CHECKING:
@@ -364,7 +365,7 @@ async def fill_up(
     return rows
 
 
-class TransactionView(Generic[T]):
+class TransactionView(NotIterable, Generic[T]):
     """A view on top of a transaction."""
 
     def __init__(self, view: View[T], transaction: Any) -> None:

@@ -95,6 +95,7 @@ class Typed(TypedBase[T]):
         *,
         default: T = NO_DEFAULT,
         ttl: Duration | None = None,
+        fence: Fence | None = None,
     ) -> T:
         """Atomically replace the key's value with `function(value)`, and return the new value.
 
@@ -105,6 +106,7 @@ class Typed(TypedBase[T]):
                 KeyError is raised.
             ttl: The key's new time to live. Like every write, this replaces the old one, so by
                 default the key no longer expires.
+            fence: A lock, or its (name, token) pair. Write only while that lock is held.
         """
 
         def read(t: TypedTransaction[T]) -> T:
@@ -127,7 +129,9 @@ class Typed(TypedBase[T]):
             t.put(key, new, ttl=ttl)
             return new
 
-        return self.transact(change)
+        if fence is None:  # an override of `transact` may not take it
+            return self.transact(change)
+        return self.transact(change, fence=fence)
 
     def transact(
         self,
@@ -224,16 +228,7 @@ class Typed(TypedBase[T]):
     def pop(self, key: str, default: R) -> T | R: ...
     def pop(self, key: str, default: object = NO_DEFAULT) -> Any:
         """Delete a key and return its value. Only one of several concurrent callers gets it."""
-
-        def take(t: TypedTransaction[T]) -> object:
-            if (value := t.get(key, NO_DEFAULT)) is not NO_DEFAULT:
-                del t[key]
-                return value
-            if default is NO_DEFAULT:
-                raise KeyError(key)
-            return default
-
-        return self.transact(take)
+        return self.transact(lambda t: t.pop(key, default))
 
     def popitem(self) -> tuple[str, T]:
         """Delete the first key and return it with its value. Raise KeyError if there is none."""
@@ -313,6 +308,26 @@ class TypedTransaction(TransactionBase[T]):
     ) -> None:
         """Set a key when the transaction commits."""
         self._transaction.put(*self._view._encode(key, value), ttl=ttl, lease=lease)
+
+    def delete(self, key: str) -> None:
+        """Delete a key, if it exists, when the transaction commits. This does not read the key."""
+        del self[key]
+
+    @overload
+    def pop(self, key: str) -> T: ...
+    @overload
+    def pop(self, key: str, default: R) -> T | R: ...
+    def pop(self, key: str, default: object = NO_DEFAULT) -> Any:
+        """Return the key's value, and delete the key when the transaction commits.
+
+        If the key does not exist, return `default`, or raise KeyError if none was given.
+        """
+        if (value := self.get(key, NO_DEFAULT)) is not NO_DEFAULT:
+            del self[key]
+            return value
+        if default is NO_DEFAULT:
+            raise KeyError(key)
+        return default
 
     def __setitem__(self, key: str, value: T) -> None:
         self.put(key, value)

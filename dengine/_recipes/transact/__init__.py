@@ -33,6 +33,7 @@ RETRY_TIMEOUT_S = 60.0  # default time limit for all retries of one call
 MIN_ATTEMPTS = 5  # before giving up, however short the timeout
 MAX_BACKOFF_S = 1.0
 MAX_KEY_BYTES = 4096
+NO_DEFAULT = object()
 T = TypeVar("T")
 Bounds = tuple[bytes, bytes, bytes]  # prefix, start, end
 Read = tuple[bytes, bytes, int]  # the fields of a KeyValue, which takes longer to create
@@ -175,7 +176,19 @@ class Record:
         return self.result
 
 
-class AsyncTransactionBase:
+class NotIterable:
+    """Says how to read a range of a transaction. Python would use indexes as keys."""
+
+    def __iter__(self) -> NoReturn:
+        raise TypeError(
+            "a transaction is not iterable; use `t.items(prefix)`, or `await t.items(prefix)` "
+            "with asyncio"
+        )
+
+    __aiter__ = __iter__
+
+
+class AsyncTransactionBase(NotIterable):
     """The buffered writes of AsyncTransaction and Transaction."""
 
     _record: Record
@@ -200,6 +213,10 @@ class AsyncTransactionBase:
         if lease is not None:
             fields["lease"] = lease
         self._record.add_write("put", fields)
+
+    def delete(self, key: Bytes) -> None:
+        """Delete a key, if it exists, when the transaction commits. This does not read the key."""
+        del self[key]
 
     def __setitem__(self, key: Bytes, value: Bytes) -> None:
         self.put(key, value)

@@ -13,6 +13,7 @@ from dengine._model.interrupts import pass_interrupt
 from dengine._model.outcomes import Operations
 from dengine._model.types import Bytes, public
 from dengine._recipes.transact import (
+    NO_DEFAULT,
     Bounds,
     KeyValue,
     Read,
@@ -59,6 +60,19 @@ class Transaction(TransactionBase):
             except RevisionGoneError as error:
                 self._record.fail_read(error)
         return self._record.value(name, default)
+
+    def pop(self, key: Bytes, default: Any = NO_DEFAULT) -> Any:
+        """Return the key's value as bytes, and delete the key when the transaction commits.
+
+        If the key does not exist, return `default`, or raise KeyError if none was given.
+        """
+        name = as_bytes(key)
+        if (value := self.get(name)) is not None:
+            del self[name]
+            return value
+        if default is NO_DEFAULT:
+            raise KeyError(key)
+        return default
 
     def items(
         self,
