@@ -22,7 +22,7 @@ class RangeIterator(Iterator[T]):
     All items come from one revision, regardless of concurrent writes. It is false if the range is
     empty. `in` consumes nothing, and a Store's iterators also support `len()`. A Client's hold a
     connection until they are exhausted, closed or garbage collected. With a Client or a typed view,
-    `in` may load the whole range: at a newer revision, if iteration has begun.
+    `in` may load the whole range. A Client does so at a newer revision, if iteration has begun.
     """
 
     __slots__ = ()

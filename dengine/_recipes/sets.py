@@ -1,21 +1,28 @@
-"""The set operators of views that hold bytes, and whose `in` also accepts str."""
+"""The set operators of ranges and mirrors."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Set
+from abc import abstractmethod
+from collections.abc import ItemsView, Iterable, KeysView, Set
 from typing import Any, TypeVar
 
 T = TypeVar("T")
 
 
-class TextSet(Set[T]):
-    """Its operators agree with `in`, and consume no view that is also an iterator."""
+class SetView(Set[T]):
+    """A set that may also be an iterator, which operators must not consume."""
 
     __slots__ = ()
 
-    def _members(self) -> Iterable[object]:
+    def _members(self) -> Iterable[T]:
         """Return all members, even those that iteration has passed."""
         return self
+
+
+class TextSet(SetView[T]):
+    """It holds bytes, and its operators agree with `in`, which also accepts str."""
+
+    __slots__ = ()
 
     def __le__(self, other: Set[object]) -> bool:
         if not isinstance(other, Set):
@@ -50,8 +57,43 @@ class TextSet(Set[T]):
         return not any(each in self for each in members(other))
 
 
-def members(collection: Iterable[object]) -> Iterable[object]:
-    return collection._members() if isinstance(collection, TextSet) else collection
+class DictSet(SetView[object]):
+    """Its operators are those of a dict's keys or items, which allow for unhashable values."""
+
+    @abstractmethod
+    def _members(self) -> KeysView[object] | ItemsView[object, object]: ...
+
+    def __le__(self, other: Set[object]) -> bool:
+        return self._members() <= other
+
+    def __ge__(self, other: Set[object]) -> bool:
+        return self._members() >= other
+
+    def __sub__(self, other: Iterable[object]) -> set[Any]:
+        return self._members() - members(other)
+
+    def __rsub__(self, other: Iterable[object]) -> set[Any]:
+        return members(other) - self._members()
+
+    def __or__(self, other: Iterable[object]) -> set[Any]:
+        return self._members() | members(other)
+
+    def __and__(self, other: Iterable[object]) -> set[Any]:
+        return self._members() & members(other)
+
+    def __xor__(self, other: Iterable[object]) -> set[Any]:
+        return self._members() ^ members(other)
+
+    __ror__ = __or__
+    __rand__ = __and__
+    __rxor__ = __xor__
+
+    def isdisjoint(self, other: Iterable[object]) -> bool:
+        return self._members().isdisjoint(members(other))
+
+
+def members(collection: Iterable[T]) -> Iterable[T]:
+    return collection._members() if isinstance(collection, SetView) else collection
 
 
 def encoded(member: object) -> object:

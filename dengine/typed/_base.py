@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import (
     Awaitable,
     Callable,
+    ItemsView,
     Iterable,
     Iterator,
     KeysView,
@@ -26,6 +27,7 @@ from dengine._model.names import WAITERS
 from dengine._model.types import PAGE_ITEMS, Event, public
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.interfaces import AsyncRangeIterator, RangeIterator
+from dengine._recipes.sets import DictSet, SetView, members
 from dengine._recipes.transact import NotIterable
 from dengine._values.codecs import CodecName, checked_codec
 
@@ -166,26 +168,34 @@ class TypedBase(View[T], MutableMapping[str, T]):
         return self.count()
 
     def _convert_keys(self, read: Reader[bytes], limit: int | None) -> RangeIterator[str]:
-        return ConvertedKeys(self, read, limit)
+        source = read(limit=short_limit(limit))
+        kind = SizedKeys if isinstance(source, SetView) else ConvertedKeys
+        return kind(self, source, read, limit)
 
     def _convert_pairs(
         self, convert: Callable[[Pair], R], read: Reader[Pair], limit: int | None
     ) -> RangeIterator[R]:
-        return Converted(convert, read, limit, is_lock_row)
+        source = read(limit=short_limit(limit))
+        kind = SizedRange if isinstance(source, SetView) else Converted
+        return kind(convert, source, read, limit, is_lock_row)
 
     def _convert_items(self, read: Reader[Pair], limit: int | None) -> RangeIterator[tuple[str, T]]:
-        return ConvertedItems(self._item, read, limit, is_lock_row)
+        source = read(limit=short_limit(limit))
+        kind = SizedItems if isinstance(source, SetView) else ConvertedItems
+        return kind(self._item, source, read, limit, is_lock_row)
 
 
 class Converted(RangeIterator[T], Generic[Row, T]):
     """A range of keys or pairs, converted and without the rows that `skip` accepts.
 
-    That of a shared store can be pickled, so the names of its fields must not change.
+    That of a shared store can be pickled, so the names of its fields must not change. Pickles from
+    before 0.7 lack `_snapshot` and `_parts`, which only SizedRange reads.
     """
 
     def __init__(
         self,
         convert: Callable[[Row], T],
+        source: RangeIterator[Row],
         read: Reader[Row],
         limit: int | None,
         skip: Callable[[Row], object],
@@ -195,14 +205,13 @@ class Converted(RangeIterator[T], Generic[Row, T]):
 
         # The store's limit also counts locks, so `fill_up` reads more until there are enough rows.
         short = short_limit(limit)
-        self._source = read(limit=short)
+        self._source = source  # what `read` has returned for that limit
         rows: Iterable[Row] = self._source
         if short is not None:
             rows = run_blocking(fill_up(rows, read, short))
 
-        self._rest: Iterator[Row] = filterfalse(skip, rows)
-        if limit is not None:  # like `islice`, but it never drops its source; see below
-            self._rest = compress(self._rest, repeat(True, min(limit, sys.maxsize)))
+        self._snapshot = rows
+        self._rest = self._select(rows)
 
         # Rows that are taken from `_rest` in advance: the first for `bool`, and all for `in`.
         self._ahead = list(islice(self._rest, 1))
@@ -212,10 +221,20 @@ class Converted(RangeIterator[T], Generic[Row, T]):
         # Iteration takes those rows and then the rest. `chain` drops an iterator that one thread
         # has exhausted, although another may still be running it. So `compress`, which drops no row
         # as its selectors are all true, holds a reference to `_rest`.
-        in_order = chain(self._unread, self._rest)
+        self._parts = [self._unread, self._rest]
+        in_order = chain.from_iterable(self._parts)
         selectors = repeat(self._rest)
         self._iterator = map(convert, compress(in_order, selectors))
         self._whole: list[Row] | None = None  # all rows, once `in` has read them
+
+    def _select(self, rows: Iterable[Row]) -> Iterator[Row]:
+        """Leave out the keys of locks, and apply the limit."""
+        _, limit, skip = self._arguments
+        selected = filterfalse(skip, rows)
+        if limit is None:
+            return selected
+        # Like `islice`, but it never drops its source, which another thread may be running.
+        return compress(selected, repeat(True, min(limit, sys.maxsize)))
 
     def __iter__(self) -> Iterator[T]:
         return self._iterator
@@ -233,7 +252,9 @@ class Converted(RangeIterator[T], Generic[Row, T]):
             if is_at_first_row or self._is_empty:
                 self._whole = self._read_ahead()
             else:
-                from_start = Converted(self._convert, *self._arguments)
+                read, limit, _ = self._arguments
+                source = read(limit=short_limit(limit))
+                from_start = Converted(self._convert, source, *self._arguments)
                 self._whole = from_start._read_ahead()
         return self._whole
 
@@ -247,6 +268,7 @@ class Converted(RangeIterator[T], Generic[Row, T]):
 
     def close(self) -> None:
         self._source.close()
+        self._snapshot = ()
         self._ahead.clear()
         self._whole = []
         deque(self._rest, 0)  # discards the rows of `fill_up`
@@ -255,8 +277,10 @@ class Converted(RangeIterator[T], Generic[Row, T]):
 class ConvertedKeys(Converted[bytes, str]):
     """The keys of a range. Those of a Store need no scan for `in`."""
 
-    def __init__(self, view: View[Any], read: Reader[bytes], limit: int | None) -> None:
-        super().__init__(view._name, read, limit, is_lock)
+    def __init__(
+        self, view: View[Any], source: RangeIterator[bytes], read: Reader[bytes], limit: int | None
+    ) -> None:
+        super().__init__(view._name, source, read, limit, is_lock)
         self._view = view
         self._can_look_up = limit is None and isinstance(self._source, KeysView)
 
@@ -278,6 +302,41 @@ class ConvertedItems(Converted[Pair, tuple[str, T]]):
         if not isinstance(other, (Set, ConvertedItems)):
             return NotImplemented
         return other == dict(map(self._convert, self._all_rows())).items()
+
+
+class SizedRange(Converted[Row, T]):
+    """A range of a Store. `len` and `in` cover all of it, at the revision of the iterator."""
+
+    def __len__(self) -> int:
+        return len(self._all_rows())
+
+    def _all_rows(self) -> list[Row]:
+        if self._whole is None:
+            # This is a scan of its own, so it takes no row from a thread that iterates meanwhile.
+            self._whole = list(self._select(members(self._snapshot)))
+            # `list` asks for the length first. Unless iteration has reached `_rest`, it takes these
+            # rows instead of reading them again.
+            self._parts[-1] = islice(self._whole, 1, None)
+        return self._whole
+
+    def close(self) -> None:
+        if self._whole is not None:
+            self._whole.clear()
+        super().close()
+
+
+class SizedKeys(SizedRange[bytes, str], ConvertedKeys, DictSet):
+    """The keys of a range of a Store."""
+
+    def _members(self) -> KeysView[str]:
+        return dict.fromkeys(map(self._convert, self._all_rows())).keys()
+
+
+class SizedItems(SizedRange[Pair, tuple[str, T]], ConvertedItems[T], DictSet):
+    """The pairs of a range of a Store."""
+
+    def _members(self) -> ItemsView[str, T]:
+        return dict(map(self._convert, self._all_rows())).items()
 
 
 class AsyncTypedBase(View[T]):

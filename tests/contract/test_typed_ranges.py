@@ -1,0 +1,132 @@
+"""`len` and the set operators of a typed view's keys, values and items."""
+
+import operator
+import pickle
+import sys
+from collections.abc import Set, Sized
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+import pytest
+
+from dengine import errors
+from dengine.typed import _base
+from tests.contract.blocking import Blocking, run, unwrapped
+
+FEW = {"a": 1, "b": 2, "c": 3}
+MANY = {f"{number:04}": number for number in range(1, 3000)}
+OPERATORS = [
+    *(operator.and_, operator.or_, operator.sub, operator.xor),
+    *(operator.lt, operator.le, operator.eq, operator.ne, operator.ge, operator.gt),
+    lambda left, right: left.isdisjoint(right),
+]
+on_stores = pytest.mark.parametrize("db", ["Store", "Store-shared"], indirect=True)
+each_part = pytest.mark.parametrize("part", ["keys", "values", "items"])
+
+
+def view_of(db, values):
+    view = db.typed("n/")
+    view.update(values)
+    return view
+
+
+@each_part
+def test_range_has_what_that_of_its_store_has(db, part):
+    def abilities(mapping):
+        read = getattr(mapping, part)
+        if isinstance(db, Blocking):
+            [found] = run(db._loop, lambda: [read()])
+            run(db._loop, found.aclose)
+        else:
+            found = read()
+            found.close()
+        return isinstance(found, Sized), isinstance(found, Set)
+
+    assert abilities(db.typed("n/")) == abilities(unwrapped(db))
+
+
+@on_stores
+@each_part
+@pytest.mark.parametrize("limit", [None, 2, 1500, 5000])
+def test_len_leaves_out_locks_and_keeps_its_revision(db, part, limit):
+    view = view_of(db, MANY)
+    expected = list(getattr(MANY, part)())[:limit]
+    with db.lock("n/0000"):
+        unread, begun, closed = (getattr(view, part)(limit=limit) for _ in range(3))
+    view.clear()
+    assert (len(unread), list(unread), len(unread)) == (len(expected), expected, len(expected))
+    assert [next(begun), next(begun)] == expected[:2]
+    assert (len(begun), list(begun)) == (len(expected), expected[2:])
+    assert expected[0] in begun
+    assert len(closed) == len(expected)
+    closed.close()
+    assert (len(closed), list(closed)) == (0, [])
+
+
+@on_stores
+def test_len_decodes_nothing(db):
+    db.update(a="one", b="2")
+    items = db.typed().items()
+    assert len(items) == 2
+    with pytest.raises(errors.DecodeError):
+        next(items)
+    assert list(items) == [("b", 2)]
+
+
+@on_stores
+@pytest.mark.parametrize("taken", [0, 1])
+def test_list_reads_the_range_once_and_bool_only_its_first_row(db, taken, monkeypatch):
+    rows = []
+    monkeypatch.setattr(_base, "is_lock_row", rows.append)
+    items = view_of(db, MANY).items()
+    assert (bool(items), len(rows)) == (True, 1)
+    assert [next(items) for _ in range(taken)] + list(items) == list(MANY.items())
+    assert (bool(items), len(rows)) == (True, 1 + len(MANY))
+
+
+@on_stores
+@pytest.mark.parametrize("part", ["keys", "items"])
+def test_set_operators_are_those_of_a_dict_and_consume_nothing(db, part):
+    read = operator.methodcaller(part)
+    view = view_of(db, FEW)
+    with db.lock("n/a"):
+        found = read(view)
+    next(found)
+    for values in ({}, {"a": 1}, FEW, FEW | {"d": 4}, {"a": 5, "d": 4}):
+        view.clear()
+        other = read(view_of(db, values))
+        plain = set(read(values))
+        for apply in OPERATORS:
+            assert apply(found, other) == apply(found, plain) == apply(read(FEW), plain)
+        for apply in OPERATORS[:-1]:  # the methods of a set iterate over their argument
+            assert apply(plain, found) == apply(plain, read(FEW))
+        assert list(other) == list(read(values))
+    assert list(found) == list(read(FEW))[1:]
+
+
+@on_stores
+def test_items_with_unhashable_values_can_be_compared(db):
+    view = view_of(db, {"a": [1], "b": 2})
+    assert {"a": [1]}.items() <= view.items("a") < view.items()
+    assert view.items() & {("b", 2)} == {("b", 2)}
+
+
+@on_stores
+def test_threads_may_count_while_others_iterate(db, request):
+    items = view_of(db, MANY).items()
+    request.addfinalizer(partial(sys.setswitchinterval, sys.getswitchinterval()))
+    sys.setswitchinterval(1e-5)
+    with ThreadPoolExecutor(4) as pool:
+        parts = pool.map(list, [iter(items), items, items])
+        assert len(items) == len(MANY)
+        assert sorted(each for part in parts for each in part) == list(MANY.items())
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 12), reason="pickling itertools is deprecated")
+@pytest.mark.parametrize("db", ["Store-shared"], indirect=True)
+def test_half_read_range_is_pickled_before_and_after_len(db):
+    keys = view_of(db, FEW).keys()
+    next(keys)
+    for _ in range(2):
+        copy = pickle.loads(pickle.dumps(keys))
+        assert (len(copy), copy - {"b"}, list(copy)) == (len(keys), {"a", "c"}, ["b", "c"])
