@@ -87,9 +87,11 @@ class AsyncTyped(AsyncTypedBase[T]):
         """Delete a key and return whether it existed."""
         return bool(await self._store.delete(self._key(key), fence=fence))
 
-    async def touch(self, key: str, ttl: Duration | None) -> bool:
+    async def touch(self, key: str, ttl: Duration | None, *, fence: Fence | None = None) -> bool:
         """Replace the key's TTL, and return whether the key exists."""
-        return bool(await self._store.touch(self._key(key), ttl))
+        if fence is None:  # an override of the store's `touch` may not take it
+            return bool(await self._store.touch(self._key(key), ttl))
+        return bool(await self._store.touch(self._key(key), ttl, fence=fence))
 
     async def modify(
         self,

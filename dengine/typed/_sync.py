@@ -85,9 +85,11 @@ class Typed(TypedBase[T]):
         """Delete a key and return whether it existed."""
         return bool(self._store.delete(self._key(key), fence=fence))
 
-    def touch(self, key: str, ttl: Duration | None) -> bool:
+    def touch(self, key: str, ttl: Duration | None, *, fence: Fence | None = None) -> bool:
         """Replace the key's TTL, and return whether the key exists."""
-        return bool(self._store.touch(self._key(key), ttl))
+        if fence is None:  # an override of the store's `touch` may not take it
+            return bool(self._store.touch(self._key(key), ttl))
+        return bool(self._store.touch(self._key(key), ttl, fence=fence))
 
     def modify(
         self,

@@ -18,3 +18,22 @@ def test_modify_is_refused_after_its_lock_was_lost(db):
                 with pytest.raises(errors.LeaseLostError):
                     view.modify(key, lambda n: n + 1, default=0, fence=lost)
     assert list(view.items()) == [("a", 2)]
+
+
+def test_touch_is_refused_after_its_lock_was_lost(db):
+    view = wrapped(db, db.typed("n/", int))
+    view.put("a", 1)
+    with db.lock("job") as lock:
+        fence = lock.name, lock.token
+        assert view.touch("a", 600, fence=lock)
+        assert not view.touch("missing", 600, fence=lock)
+    revision = db.entry("n/a").mod_revision
+    with pytest.raises(errors.LeaseLostError):
+        view.touch("a", None, fence=fence)
+    assert db.entry("n/a").mod_revision == revision
+
+
+@pytest.mark.parametrize("db", ["Store"], indirect=True)
+def test_touch_calls_an_override_that_takes_no_fence(db):
+    db.touch = lambda key, ttl: (key, ttl) == ("n/a", 5)
+    assert db.typed("n/").touch("a", 5)
