@@ -512,6 +512,25 @@ def failure(name: str, stopped: Error | None = None, what: str = "") -> Error:
     return error
 
 
+def restate_effect(error: Error, effect: str) -> None:
+    """Make the error of one request state the `effect` of the whole call that it has ended.
+
+    "Nothing was changed" is true only of that request. Nodes send it as part of their text.
+    """
+    old = Data.UNCHANGED.value
+    new = "this write was not applied"
+    message = str(error).replace(old, new).replace(sentence(old), sentence(new))
+    error.args = (f"{message.rstrip('.')}; {effect}",)
+    error._is_generic = False
+
+
+def values_too_large() -> TooLargeError:
+    """Return the error for a `get_many` whose values exceed the limit of a transaction."""
+    error = TooLargeError("cannot read more than 33 MiB at once; ask for fewer keys in each call")
+    error.outcome = "TOO_MUCH_AT_ONCE"
+    return error
+
+
 def partial_delete_error(deleted: int) -> Error:
     """Return the error for a range deletion that failed after deleting some keys."""
     error = OutcomeUnknownError(

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal, Self
 
 from dengine._model.arguments import check_keys
-from dengine._model.outcomes import failure
+from dengine._model.outcomes import restate_effect, values_too_large
 from dengine._model.types import Bytes
 from dengine._recipes.interfaces import BaseBatch
-from dengine.errors import BatchFullError
+from dengine.errors import BatchFullError, Error, OutcomeUnknownError
 
 if TYPE_CHECKING:
     from dengine._core.store.kv import Pin
@@ -29,8 +29,32 @@ def from_pin(pin: Pin, keys: Iterable[Bytes]) -> list[bytes | None]:
         values.append(value)
         size += len(value)
         if size > MAX_BYTES:
-            raise failure("TOO_MUCH_AT_ONCE")
+            raise values_too_large()
     return values
+
+
+class Progress:
+    """Counts the keys that the batches of one call have changed.
+
+    An error that leaves its `with` block after the first batch keeps its class, and states the
+    count instead of "nothing was changed".
+    """
+
+    def __init__(self, verb: Literal["written", "deleted"]) -> None:
+        self.verb = verb
+        self.count = 0
+
+    def __str__(self) -> str:
+        keys = "1 key was" if self.count == 1 else f"{self.count} keys were"
+        return f"{keys} {self.verb}"
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        if self.count and isinstance(error, Error):
+            is_unknown = isinstance(error, OutcomeUnknownError)
+            restate_effect(error, f"{self}, and possibly more" if is_unknown else str(self))
 
 
 def fill_batch(batch: BaseBatch, changes: Iterable[tuple[bytes, bytes | None]]) -> int:

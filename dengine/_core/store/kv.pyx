@@ -16,7 +16,7 @@ from dengine._core.store.tree cimport (Cursor, allocate, item_bytes, item_drop, 
                                        release, tree_drop, tree_hold, tree_insert, tree_next,
                                        tree_remove, tree_seek)
 
-from dengine._model.outcomes import failure
+from dengine._model.outcomes import values_too_large
 from dengine.errors import TooLargeError, out_of_memory
 
 cdef extern from "native.h" nogil:
@@ -209,7 +209,7 @@ cdef class KV:
                 key = keys[len(found)]
                 item = self.find(&lookups[i], PyBytes_AS_STRING(key), len(key))
                 if item != NULL and (size := size + item.value_size) > MAX_VALUES_BYTES:
-                    raise failure("TOO_MUCH_AT_ONCE")
+                    raise values_too_large()
                 found.append(None if item == NULL else value_of(item))
         return found
 
