@@ -16,6 +16,7 @@ from click.core import ParameterSource
 from dengine import errors
 from dengine._model.names import ADMIN_TOKEN_FILE, SOCKET_FILE, TOKEN, TOKEN_FILE
 from dengine._model.without_core import require_core
+from dengine.cli.output import print_error
 
 if TYPE_CHECKING:
     from dengine.store._shared import SharedStore
@@ -28,7 +29,8 @@ class Access(Enum):
     SOCKET_ONLY = auto()
     GET = auto()  # a closed store, which saves starting a helper; also accepts a read-only socket
     SCAN = auto()  # a closed store
-    IMPORT = auto()  # the open store, which accepts larger values than its socket
+    PUT = auto()  # the open store, which accepts larger values than its socket
+    IMPORT = auto()  # the same, and it is created if need be
 
 
 directory_option = click.option(
@@ -41,20 +43,28 @@ directory_option = click.option(
 )
 
 
-def check_directory(directory: str, instead_of: str) -> None:
-    """Raise unless it has a store. `instead_of` is an option that must not be given."""
+def check_directory(directory: str, instead_of: str, *, may_create: bool = False) -> bool:
+    """Return whether a store is to be created there. Otherwise, raise unless it has one.
+
+    `instead_of` is an option that must not be given.
+    """
     require_core("--dir")
-    from dengine.cli.paths import require_data_directory  # the pure Python wheel lacks it
+    from dengine.cli.paths import is_vacant, require_data_directory  # not in the pure Python wheel
 
     if click.get_current_context().get_parameter_source(instead_of) is ParameterSource.COMMANDLINE:
         raise click.UsageError(f"--dir cannot be combined with --{instead_of}.")
+    if may_create and is_vacant(directory):
+        return True
     require_data_directory(directory)
+    return False
 
 
 @contextmanager
-def attached(directory: str, instead_of: str = "") -> Iterator[SharedStore]:
-    """Open an existing store with shared=True."""
-    check_directory(directory, instead_of)
+def attached(
+    directory: str, instead_of: str = "", *, may_create: bool = False
+) -> Iterator[SharedStore]:
+    """Open a store with shared=True."""
+    is_new = check_directory(directory, instead_of, may_create=may_create)
     from dengine._shared.launch import early_helper
 
     with early_helper(directory):
@@ -65,6 +75,8 @@ def attached(directory: str, instead_of: str = "") -> Iterator[SharedStore]:
         store = open_store(directory, shared=True, lock_timeout=0)
     assert isinstance(store, SharedStore)
     with store:
+        if is_new:
+            print_error(f"created a new store in {directory}")
         yield store
 
 
@@ -84,14 +96,14 @@ def with_directory(command: Callable[..., None], access: Access) -> Callable[...
     def run(directory: str | None, endpoint: str, **arguments: object) -> None:
         if directory is None:
             return command(endpoint=endpoint, **arguments)
-        check_directory(directory, "endpoint")
-        only_reads = access in (Access.GET, Access.SCAN)
-        if only_reads and (closed := load_if_closed(directory)) is not None:
-            return command(endpoint=closed, **arguments)
-        with attached(directory, "endpoint") as store:
+        if access in (Access.GET, Access.SCAN):
+            check_directory(directory, "endpoint")
+            if (closed := load_if_closed(directory)) is not None:
+                return command(endpoint=closed, **arguments)
+        with attached(directory, "endpoint", may_create=access is Access.IMPORT) as store:
             if store._attachment.read_only and access is not Access.GET:
                 raise store._attachment.read_only_error()
-            if access is Access.IMPORT:
+            if access in (Access.PUT, Access.IMPORT):
                 return command(endpoint=store, **arguments)
             token = os.path.join(directory, ADMIN_TOKEN_FILE)
             if os.path.exists(token) and not (os.environ.get(TOKEN) or os.environ.get(TOKEN_FILE)):

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
 from collections.abc import Generator, Iterable
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -27,6 +28,9 @@ if TYPE_CHECKING:
 
 CHUNK_BYTES = 64 << 10
 LINE_END = b"}\n"
+HAS_MACHINES = Request(
+    "GET", "/machines", "", b"", lambda response: bool(json.loads(response.body))
+)
 
 
 @click.command(cls=TextCommand)
@@ -49,8 +53,7 @@ def export(prefix: str, endpoint: str | Store, timeout: float) -> None:
         chunks = from_node(db, selected) if isinstance(db, Client) else from_store(db, selected)
     try:
         with closing(chunks):
-            write(chunks)
-        return
+            has_keys = write(chunks)
     except errors.UnavailableError as error:
         why = f"{without_advice(error)}; export again, to a file or one prefix at a time"
         status = 3
@@ -60,6 +63,18 @@ def export(prefix: str, endpoint: str | Store, timeout: float) -> None:
     except KeyboardInterrupt:
         why = "interrupted"
         status = 128 + signal.SIGINT
+    else:
+        if not has_keys and os.path.exists(prefix):
+            print_error(
+                f"warning: no key starts with {prefix!r}; the argument is a prefix, so use "
+                "--dir DIR to read a data directory, and > FILE to write a file"
+            )
+        if has_machines(endpoint, timeout):
+            print_error(
+                "warning: the export leaves out the state of this store's state machines; "
+                "`dengine backup` includes it"
+            )
+        return
     discard_output()
     print_error(f"the export is incomplete: {why}")
     click.get_current_context().exit(status)
@@ -90,6 +105,18 @@ def from_store(store: Store, prefix: bytes) -> Generator[bytes, None, None]:
         yield listing(scan, CHUNK_BYTES, CHUNK_BYTES, True, leases)
 
 
+def has_machines(endpoint: str | Store, timeout: float) -> bool:
+    """Return whether the node runs state machines, or the closed store has their data."""
+    if isinstance(endpoint, str):
+        # A node without any responds with 404, and no other error spoils a complete export.
+        with suppress(errors.Error), Client(endpoint, timeout) as client:
+            return client._request(HAS_MACHINES, None)
+        return False
+    from dengine._core.calls.machines import get_machine_log  # the pure Python wheel lacks it
+
+    return get_machine_log(endpoint._driver).count > 0
+
+
 class Chunks(Rows[bytes]):
     """A streamed range of which only the last line, the node's summary, is decoded."""
 
@@ -106,10 +133,11 @@ class Chunks(Rows[bytes]):
         self._partial.append(rest)
 
 
-def write(chunks: Iterable[bytes]) -> None:
-    """Write the lines. The latest one stays unfinished until the next, or the end, has arrived.
+def write(chunks: Iterable[bytes]) -> bool:
+    """Write the lines, and return whether there were any.
 
-    So even the output of a killed export is invalid JSON, which `dengine import` reports.
+    The latest one stays unfinished until the next, or the end, has arrived. So even the output of a
+    killed export is invalid JSON, which `dengine import` reports.
     """
     output = standard_output()
     held = b""
@@ -122,6 +150,7 @@ def write(chunks: Iterable[bytes]) -> None:
             bar(len(text))
         output.write(held)
         output.flush()
+    return bool(held)
 
 
 def to_ascii(lines: bytes) -> bytes:

@@ -5,10 +5,9 @@ from __future__ import annotations
 import io
 import json
 import os
-import re
 import signal
 from collections.abc import Iterator
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
@@ -17,6 +16,8 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dengine import errors
+from dengine._model.outcomes import restate_effect
+from dengine._recipes.many import Progress
 from dengine._system import stdio
 from dengine.cli.arguments import ExistingPath
 from dengine.cli.attach import Access
@@ -24,7 +25,7 @@ from dengine.cli.kv import client_options
 from dengine.cli.output import print_error
 from dengine.cli.progress import Bar
 from dengine.client import Client
-from dengine.client._commands.batch import LIMITS, MAX_CHANGES, MIB
+from dengine.client._commands.batch import LIMITS, MAX_CHANGES, MAX_KEY_BYTES, MIB
 
 if TYPE_CHECKING:
     from dengine.store._shared import SharedStore
@@ -32,8 +33,26 @@ if TYPE_CHECKING:
 PUT_BYTES = 100  # more than the JSON around a put with a TTL
 BATCH_BYTES = MAX_CHANGES * PUT_BYTES  # within every default limit
 SPARE_BYTES = 8192  # of a line, for the key and the syntax
-# Part of most messages, but true only of the batch that failed. It is in the text that nodes send.
-UNCHANGED = re.compile(r"[:;,.] nothing was changed", re.IGNORECASE)
+# The first bytes of a compressed file, and a command that prints its contents.
+DECOMPRESSORS = {
+    b"\x1f\x8b": "gzip -dc",
+    b"BZh": "bzip2 -dc",
+    b"\xfd7zX": "xz -dc",
+    b"\x28\xb5\x2f\xfd": "zstd -dc",
+    b"PK\x03\x04": "unzip -p",
+}
+ONE_PER_LINE = 'write one JSON object on each line, such as {"key": "a", "value": "1"}'
+# By a part of msgspec's message, as its errors have no attributes. The first match wins.
+REMEDIES = {
+    "unknown field": "use only key or key_base64, value or value_base64, and ttl",
+    "$.ttl": "give the seconds as a positive number without quotes, or leave the ttl out",
+    "got `null`": "replace null with a string, or remove the line",
+    "trailing comma": "remove the comma",
+    "_base64": "write it as a string in standard base64, with padding",
+    "Expected `str`": "write it as a JSON string, in double quotes",
+    "got `array`": "write one object on each line, as `jq -c '.[]' FILE` does for an array",
+    "escape": "write a backslash as \\\\",
+}
 
 
 class Put(msgspec.Struct, gc=False):
@@ -59,6 +78,8 @@ def import_(file: str, endpoint: str | SharedStore, timeout: float) -> None:
 
     Keys are written in batches, in the order of the file. A bad line ends the import, and the lines
     before it stay written.
+
+    --dir creates a store if the directory is empty, or only the last part of its path is missing.
     """
     if file == "-" and "stdin" in stdio.closed:
         raise click.UsageError("-: standard input is closed; pass a file instead")
@@ -73,8 +94,7 @@ def import_(file: str, endpoint: str | SharedStore, timeout: float) -> None:
         except OSError as error:
             raise errors.Error(f"{file}: {error.strerror}; {writer.summary()}") from None
         except errors.Error as error:
-            problem = UNCHANGED.sub("", str(error)).rstrip(".")
-            error.args = (f"{problem}; {writer.summary()}",)
+            restate_effect(error, writer.summary())
             raise
         except KeyboardInterrupt:
             print_error(f"interrupted; {writer.summary()}")
@@ -88,11 +108,11 @@ class Writer:
     def __init__(self, db: Client | SharedStore, timeout: float) -> None:
         self.db = db
         self.timeout = timeout
-        self.written = 0
+        self.written = Progress("written")
         self.unconfirmed = 0  # keys that were sent, and neither acknowledged nor rejected
 
     def summary(self) -> str:
-        text = "1 key was written" if self.written == 1 else f"{self.written} keys were written"
+        text = str(self.written)
         if self.unconfirmed:
             text += f", and possibly the next {self.unconfirmed}; it is safe to repeat the import"
         return text
@@ -105,7 +125,7 @@ class Writer:
     def write_file(self, source: io.BufferedReader) -> None:
         value_bytes = self.max_value_bytes()
         size = os.fstat(source.fileno()).st_size if source.seekable() else None
-        encoding = json.detect_encoding(source.peek(4)[:4])
+        encoding = encoding_of(source.peek(4)[:4])
         done = 0  # bytes
         # Invalid characters become surrogates, so that the error comes with their own line.
         invalid = "surrogateescape" if encoding.startswith("utf-8") else "surrogatepass"
@@ -120,8 +140,11 @@ class Writer:
         """Write a batch. If it is rejected, write its halves, to find the line at fault."""
         try:
             self.unconfirmed = len(puts)
-            self.send(puts)
-            self.written += len(puts)
+            if len(puts) == 1:
+                self.send_one(puts[0])
+            else:
+                self.send(puts)
+            self.written.count += len(puts)
             self.unconfirmed = 0
             return
         except errors.OutcomeUnknownError:
@@ -135,17 +158,37 @@ class Writer:
         self.write(puts[: len(puts) // 2])
         self.write(puts[len(puts) // 2 :])
 
+    def send_one(self, put: Put) -> None:
+        """Try both ways: proxies pass any key in a batch, but only a put has room for any value."""
+        try:
+            self.send([put])
+        except errors.RequestError as batch_error:
+            try:
+                self.db.put(put.key, put.value, ttl=put.ttl, timeout=self.timeout)
+            except errors.RequestError as error:
+                # A plain RequestError may only be a proxy's refusal of the URL.
+                if type(error) is errors.RequestError and type(batch_error) is not type(error):
+                    raise batch_error from None
+                raise
+
     def send(self, puts: list[Put]) -> None:
-        if len(puts) == 1:  # unlike a batch, a put has room for any value within the limit
-            [put] = puts
-            self.db.put(put.key, put.value, ttl=put.ttl, timeout=self.timeout)
-        elif any(put.ttl for put in puts):  # a batch takes no TTLs, but is faster
+        if any(put.ttl for put in puts):  # a batch takes no TTLs, but is faster
             then = [{"put": {"key": put.key, "value": put.value, "ttl": put.ttl}} for put in puts]
             self.db.txn((), then, timeout=self.timeout)
         else:
             with self.db.batch(timeout=self.timeout) as batch:
                 for put in puts:
                     batch[put.key] = put.value
+
+
+def encoding_of(start: bytes) -> str:
+    """Return the encoding of a file with these first bytes, or raise RequestError."""
+    for magic, command in DECOMPRESSORS.items():
+        if start.startswith(magic):
+            raise errors.RequestError(
+                f"line 1: the file is compressed; use `{command} FILE | dengine import -`"
+            )
+    return json.detect_encoding(start)
 
 
 def batches(text: io.TextIOWrapper, value_bytes: int) -> Iterator[list[Put]]:
@@ -157,7 +200,10 @@ def batches(text: io.TextIOWrapper, value_bytes: int) -> Iterator[list[Put]]:
     try:
         for line in iter(partial(text.readline, longest), ""):
             if len(line) == longest:
-                raise ValueError(f"the line is too long; a value has at most {value_bytes} bytes")
+                raise ValueError(
+                    f"the line is too long; write one object on each line, with a value of at most "
+                    f"{value_bytes} bytes"
+                )
             if (line := line.lstrip("\ufeff")) and not line.isspace():  # files may be concatenated
                 key, value, ttl = parse(line)
                 more = (len(key) + len(value)) * 4 // 3 + PUT_BYTES
@@ -171,7 +217,7 @@ def batches(text: io.TextIOWrapper, value_bytes: int) -> Iterator[list[Put]]:
     except UnicodeError:
         problem = "the text is not valid Unicode; save the file as UTF-8, and bytes as base64"
     except ValueError as error:
-        problem = f"{error!s:.200}"
+        problem = str(error)
     if puts:
         yield puts
     if problem:
@@ -194,19 +240,48 @@ def parse(line: str) -> tuple[bytes, bytes, float | None]:
     try:
         found = decode(line)
     except msgspec.DecodeError as error:
-        if "truncated" in str(error):  # msgspec has no class or attribute for it
-            raise ValueError("the JSON is truncated; is the file incomplete?") from None
-        raise ValueError(str(error)) from None
+        raise ValueError(diagnose(line, str(error))) from None
     key = found.key_base64 if found.key is UNSET else found.key.encode()
     value = found.value_base64 if found.value is UNSET else found.value.encode()
     if key is UNSET or value is UNSET:
         name = "key" if key is UNSET else "value"
-        raise ValueError(f"the object has neither `{name}` nor `{name}_base64`")
+        raise ValueError(f"the object has neither `{name}` nor `{name}_base64`; add one of them")
+    if not key:
+        raise ValueError("the key is empty; fill it in, or remove the line")
+    if len(key) > MAX_KEY_BYTES:
+        raise ValueError(f"the key has {len(key)} bytes; shorten it to at most {MAX_KEY_BYTES}")
     # msgspec takes the last of duplicate fields. Each further field has quotes around its name.
     quotes = 8 if found.ttl is UNSET else 10
     if (
         line.count('"') != quotes
         and line.replace("\\\\", "").replace('\\"', "").count('"') != quotes
     ):
-        raise ValueError("the object has more than one key, value or ttl")
+        raise ValueError("the object has more than one key, value or ttl; keep one of each")
     return key, value, None if found.ttl is UNSET else found.ttl
+
+
+def diagnose(line: str, message: str) -> str:
+    """Return what is wrong with a line that msgspec has refused with `message`, and the remedy."""
+    if half := lone_surrogate(line):  # near the end of a line, msgspec calls it truncated
+        return (
+            f"\\u{ord(half):x} is half of a surrogate pair, as in text that was cut within an "
+            "emoji; remove it, or add the other half"
+        )
+    if message.endswith("truncated"):
+        if line.rstrip().endswith(("{", ",")) and line.endswith("\n"):
+            return "the object does not end on this line; join its lines, as `jq -c . FILE` does"
+        return "the JSON is truncated (is the file incomplete?); complete the line, or export again"
+    if "invalid character" in message and ("NaN" in line or "Infinity" in line):
+        return f"{message}; JSON has no NaN or Infinity, so quote such a value, and omit such a ttl"
+    remedy = next((text for part, text in REMEDIES.items() if part in message), ONE_PER_LINE)
+    return f"{message:.200}; {remedy}"
+
+
+def lone_surrogate(line: str) -> str:
+    """Return the first unpaired surrogate in a line of otherwise valid JSON, or ""."""
+    with suppress(ValueError, RecursionError):
+        try:
+            json.dumps(json.loads(line), ensure_ascii=False).encode()
+        except UnicodeEncodeError as error:
+            return error.object[error.start]
+    return ""

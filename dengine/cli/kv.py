@@ -13,6 +13,7 @@ from click.core import ParameterSource
 
 from dengine import errors
 from dengine._model.arguments import CONSISTENCIES
+from dengine._model.compat import merge_conditions
 from dengine._system import stdio
 from dengine.cli.arguments import SECONDS, TextCommand, bytes_of
 from dengine.cli.attach import Access, with_directory
@@ -20,10 +21,12 @@ from dengine.cli.output import print_error, standard_output
 
 if TYPE_CHECKING:
     from dengine.client import Client, Consistency
+    from dengine.store._shared import SharedStore
     from dengine.store._unshared import Store
 
 Command = Callable[..., None]
 SLOW_S = 1.0
+INTERRUPTED = "interrupted: the write may or may not be applied; read the key before retrying"
 ENDPOINTS = "http://127.0.0.1:8081,http://127.0.0.1:8082,http://127.0.0.1:8083"
 
 
@@ -68,7 +71,7 @@ if_match = click.option(
 @click.option("--if-none-match", is_flag=True, help="Proceed only if the key does not exist.")
 @click.option("--ttl", type=SECONDS, metavar="SECONDS", help="Expire the key after this time.")
 @click.option("--lease", type=int, metavar="ID", help="Attach the key to this lease.")
-@connection
+@client_options(TOTAL_TIMEOUT, Access.PUT)
 def put(
     key: str,
     value: str,
@@ -76,7 +79,7 @@ def put(
     if_none_match: bool,
     ttl: float | None,
     lease: int | None,
-    endpoint: str,
+    endpoint: str | SharedStore,
     timeout: float,
 ) -> None:
     """Set KEY to VALUE and print the new revision.
@@ -84,14 +87,10 @@ def put(
     If VALUE is -, it is read from standard input.
     """
     data = standard_input() if value == "-" else bytes_of(value)
-    with open_client(endpoint, timeout, write=True) as client:
-        revision = client.put(
-            bytes_of(key),
-            data,
-            if_match=if_match,
-            if_none_match=if_none_match,
-            ttl=ttl,
-            lease=lease,
+    if_revision = merge_conditions(None, if_match, if_none_match)
+    with open_writer(endpoint, timeout) as db:
+        revision = db.put(
+            bytes_of(key), data, if_revision=if_revision, ttl=ttl, lease=lease, timeout=timeout
         )
     click.echo(revision)
 
@@ -153,6 +152,19 @@ def open_reader(endpoint: str | Store, timeout: float) -> AbstractContextManager
 
 
 @contextmanager
+def open_writer(endpoint: str | SharedStore, timeout: float) -> Iterator[Client | SharedStore]:
+    """The same for writing."""
+    if isinstance(endpoint, str):
+        with open_client(endpoint, timeout, write=True) as client:
+            yield client
+    else:
+        try:
+            yield endpoint
+        except KeyboardInterrupt:
+            raise errors.OutcomeUnknownError(INTERRUPTED) from None
+
+
+@contextmanager
 def open_client(endpoint: str, timeout: float, *, write: bool, slow: str = "") -> Iterator[Client]:
     """Yield a Client. Report a slow request on a terminal, and an interrupted write as unknown."""
     from dengine.client import Client  # not before --dir has started its helper
@@ -168,9 +180,7 @@ def open_client(endpoint: str, timeout: float, *, write: bool, slow: str = "") -
         except KeyboardInterrupt:
             if not write:
                 raise
-            raise errors.OutcomeUnknownError(
-                "interrupted: the write may or may not be applied; read the key before retrying"
-            ) from None
+            raise errors.OutcomeUnknownError(INTERRUPTED) from None
         finally:
             waiting.cancel()
 

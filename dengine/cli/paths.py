@@ -1,6 +1,7 @@
 """Recognizes a data directory by its file names, without loading the core."""
 
 import os
+from pathlib import Path
 
 from dengine._system.ownership import SUBDIRECTORIES
 from dengine.cli.arguments import DENIED, is_denied
@@ -34,6 +35,15 @@ def require_data_directory(directory: str) -> None:
             f"{directory} is not a data directory; specify the directory that "
             "contains `meta` and `log`"
         )
+
+
+def is_vacant(directory: str) -> bool:
+    """Return whether the directory is empty, or only the last part of its path is missing."""
+    if not directory or is_denied(directory):  # "" is usually an unset shell variable
+        return False
+    if os.path.lexists(directory):
+        return not diagnose_path(directory) and not os.listdir(directory)
+    return os.path.isdir(Path(directory).parent)
 
 
 def is_node(directory: str) -> bool:

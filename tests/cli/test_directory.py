@@ -66,6 +66,28 @@ def test_commands_on_a_directory(directory, tmp_path):
 
 
 @pytest.mark.long
+def test_put_takes_the_largest_value_of_a_store(directory):
+    value = os.urandom(16 << 20)
+    command = [sys.executable, "-m", "dengine", "put", "large", "-", "--dir", directory]
+    subprocess.run(command, input=value, check=True)
+    assert dengine("get", "large", "--dir", directory).stdout_bytes == value
+
+
+@pytest.mark.long
+def test_options_of_put(closed):
+    put = "put", "a", "new", "--dir", closed
+    with library.connect(closed) as store, store.lease() as lease:
+        assert "already exists" in dengine(*put, "--if-none-match", status=1).stderr
+        for number in -1, 99, 1 << 70:
+            dengine(*put, "--if-match", number, status=1)
+            dengine(*put, "--lease", number, status=1)
+        dengine(*put, "--if-match", 1, "--ttl", 600, status=0)
+        assert store.item("a").remaining > 500
+        dengine(*put, "--lease", lease.id, status=0)
+        assert store.item("a").lease == lease.id
+
+
+@pytest.mark.long
 def test_watch_restarts_a_killed_helper(closed):
     command = [
         sys.executable,

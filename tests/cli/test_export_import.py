@@ -1,7 +1,10 @@
 """`dengine export` and `dengine import`, against real nodes and directories."""
 
+import bz2
 import codecs
+import gzip
 import json
+import lzma
 import os
 import pty
 import re
@@ -21,7 +24,10 @@ from hypothesis import strategies as st
 import dengine as library
 from dengine.cli.exporting import to_ascii
 from tests.cli.invoke import dengine
+from tests.contract.bank import Bank
 from tests.support.cluster import ROOT, START_S, Cluster, eventually
+from tests.support.proxies import proxy_process
+from tests.support.requirements import needs_program
 
 MIB = 1 << 20
 DATA = {
@@ -131,7 +137,79 @@ def test_round_trip_through_directories(tmp_path: Path, file: Path, shared: bool
     with library.open(new) as store:
         assert dict(store) == data | {b"code": b"4711"}
         assert 500 < store.item("code").remaining <= 601
-    assert "no such directory" in dengine("import", file, "--dir", old / "typo", status=1).stderr
+
+
+@pytest.mark.parametrize("name", ["empty", "missing", "missing/"])
+@pytest.mark.long
+def test_import_creates_a_store(
+    tmp_path: Path, file: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    os.mkdir("empty")
+    file.write_bytes(FIRST)
+    for notice in f"dengine: created a new store in {name}\n", "":
+        done = dengine("import", file, "--dir", name, status=0)
+        assert (done.stdout, done.stderr) == ("1 key was written\n", notice)
+    with library.open(name) as store:
+        assert dict(store) == {b"a": b"1"}
+
+
+def test_import_creates_no_store_by_mistake(
+    tmp_path: Path, file: Path, closed: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    file.write_bytes(FIRST)
+    os.symlink("unmounted", "link")
+    os.makedirs("node/log")
+    before = {*tmp_path.rglob("*")}
+    for path in "", ".", "typo/new", "link", "node", "node/log", file, file / "new":
+        dengine("import", file, "--dir", path, status=1)
+    dengine("import", "typo.jsonl", "--dir", "new", status=2)
+    dengine("import", file, "--dir", "new", "--endpoint", closed, status=2)
+    assert {*tmp_path.rglob("*")} == before
+
+
+@needs_program("nginx")
+@pytest.mark.long
+def test_single_key_that_nginx_refuses_in_a_url(tmp_path: Path, file: Path) -> None:
+    with Cluster(tmp_path, 3) as cluster, library.Client(url(cluster)) as db:
+        nodes = cluster.nodes.values()
+        ports = [*(node.http for node in nodes), *(node.health for node in nodes)]
+        with proxy_process("nginx", ports, tmp_path) as (front, _):
+            for key, ttl in ("a\0", None), ("b\0", 600), ("../../c", None), ("é" * 2048, None):
+                file.write_text(json.dumps({"key": key, "value": "v" * MIB, "ttl": ttl}))
+                dengine("import", file, "--endpoint", f"127.0.0.1:{front}", status=0)
+                assert db.get_many([key]) == [b"v" * MIB]
+
+
+@pytest.mark.long
+def test_value_that_fits_only_in_a_put(tmp_path: Path, file: Path) -> None:
+    file.write_text(json.dumps({"key": "a", "value": "\0" * MIB}))
+    with Cluster(tmp_path, 1, settings={"http.max_body_bytes": MIB + 100_000}) as cluster:
+        dengine("import", file, "--endpoint", url(cluster), status=0)
+
+
+def test_export_warns_of_a_path_in_place_of_a_prefix(db: library.Client, file: Path) -> None:
+    file.touch()
+    for path in file, file.parent:
+        done = dengine("export", path, status=0)
+        assert (done.stdout, "warning: no key starts with" in done.stderr) == ("", True)
+    assert dengine("export", status=0).stderr == ""
+    db.put(str(file), "")
+    assert dengine("export", file, status=0).stderr == ""
+
+
+@pytest.mark.long
+def test_export_warns_of_state_machines(tmp_path: Path) -> None:
+    library.open(tmp_path).close()
+    assert dengine("export", "--dir", tmp_path, status=0).stderr == ""
+    with library.open(tmp_path, shared=True, machines={"bank": Bank}) as store:
+        store.put("a", "1")
+        store.machine("bank").echo({})
+        running = dengine("export", "--dir", tmp_path, status=0)
+    for done in running, dengine("export", "--dir", tmp_path, status=0):
+        assert done.stdout == '{"key":"a","value":"1"}\n'
+        assert "state machines; `dengine backup`" in done.stderr
 
 
 def test_keys_with_ttls_share_a_batch_and_the_last_line_wins(
@@ -189,11 +267,15 @@ BAD = {
     "base64": (b'{"key": "b", "value_base64": "M!=="}', "Invalid base64"),
     "Latin-1": (b'{"key": "b", "value": "\xe9"}', "save the file as UTF-8"),
     "surrogate": (b'{"key": "b", "value": "\\udc80 and more"}', "surrogate"),
+    "cut emoji": (rb'{"key": "b", "value": "\ud83d"}', r"\ud83d is half of a surrogate pair"),
+    "indented": (b'{\n  "key": "b",\n  "value": "2"\n}', "join its lines"),
+    "backslash": (rb'{"key": "b", "value": "C:\data"}', "write a backslash as"),
     "ttl as text": (b'{"key": "b", "value": "2", "ttl": "5"}', "`$.ttl`"),
+    "endless ttl": (b'{"key": "b", "value": "2", "ttl": Infinity}', "omit such a ttl"),
     "ttl 0": (b'{"key": "b", "value": "2", "ttl": 0}', "`$.ttl`"),
     "long ttl": (b'{"key": "b", "value": "2", "ttl": 1e12}', "100 years"),
     "empty key": (b'{"key": "", "value": "2"}', "empty"),
-    "long key": (b'{"key": "%b", "value": "2"}' % (b"k" * 4097), "key"),
+    "long key": (b'{"key": "%b", "value": "2"}' % (b"k" * 4097), "shorten it"),
     "large value": (b'{"key": "b", "value": "%b"}' % (b"v" * (MIB + 1)), "limits.value_bytes"),
 }
 
@@ -208,6 +290,12 @@ def test_bad_line_ends_the_import(db: library.Client, file: Path, name: str) -> 
     assert reason in message
     assert "nothing was changed" not in message.lower()
     assert dict(db.items()) == {b"a": b"1"}
+
+
+@pytest.mark.parametrize(("module", "tool"), [(gzip, "gzip"), (bz2, "bzip2"), (lzma, "xz")])
+def test_compressed_file(db: library.Client, file: Path, module: Any, tool: str) -> None:
+    file.write_bytes(module.compress(FIRST))
+    assert f"is compressed; use `{tool} -dc" in dengine("import", file, status=1).stderr
 
 
 def test_endless_line(db: library.Client) -> None:
@@ -256,6 +344,17 @@ def test_import_into_a_frozen_node(tmp_path: Path) -> None:
         assert written(message) <= count
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="needs a memory limit")
+@pytest.mark.long
+def test_import_into_full_memory(tmp_path: Path, file: Path) -> None:
+    file.write_bytes(lines(5000, 20_000))
+    cluster = Cluster(tmp_path, 1, settings={"limits.memory_bytes": 100 * MIB})
+    with cluster, library.Client(url(cluster)) as db:
+        message = dengine("import", file, "--endpoint", url(cluster), status=3).stderr_bytes
+        assert b"nothing was changed" not in message.lower()
+        assert written(message) == db.count()
+
+
 @pytest.mark.long
 def test_import_into_a_full_disk(tmp_path: Path, file: Path) -> None:
     cluster = Cluster(tmp_path, 1, "DiskFirst")
@@ -264,6 +363,7 @@ def test_import_into_a_full_disk(tmp_path: Path, file: Path) -> None:
     with cluster, library.Client(url(cluster)) as db:
         message = dengine("import", file, "--endpoint", url(cluster), status=1).stderr_bytes
         assert b"disk" in message
+        assert b"nothing was changed" not in message.lower()
         assert 0 < written(message) == db.count() < MANY
         cluster.kill(1)
         cluster.prelude = ""
