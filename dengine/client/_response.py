@@ -52,6 +52,8 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
     reason = "" if known is None else what_happened(known, detail)
     if code == "not_found" and HEALTH in detail:
         detail = f"{url} is the health port of a node: {HTTP_PORT}"
+    elif known is OUTCOMES["TOO_MUCH_AT_ONCE"] and not detail.startswith(sentence(row.what)):
+        reason = detail  # another limit, such as that of a key, which the row does not describe
     elif known is not None and known.python_advice:  # replace the advice for HTTP users
         detail = known.message(reason)
     elif not problem and row.action is not Action.RETRY:

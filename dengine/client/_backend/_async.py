@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from dengine import errors
 from dengine._api._async import AsyncDatabase
 from dengine._model.arguments import RangeArguments, check_consistency, check_keys
-from dengine._model.outcomes import failure
+from dengine._model.outcomes import OUTCOMES, failure, values_too_large
 from dengine._model.types import Bytes, Consistency, Entry, Item, Page
 from dengine._recipes.async_takes import EVENT_WAIT_S, take
 from dengine._recipes.backend import LOCK_VERSION, QueuePosition, RangePart, WatchedKeys, Writes
@@ -125,14 +125,19 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
     ) -> Awaitable[Item | None]:
         return self._request(leases.item(key, consistency), timeout)
 
-    def _get_many(
+    async def _get_many(
         self, keys: Iterable[Bytes], consistency: Consistency, timeout: float | None
-    ) -> Awaitable[list[bytes | None]]:
+    ) -> list[bytes | None]:
         names = check_keys(keys)
         check_consistency(consistency)
-        if names and self.txn.__module__.startswith("dengine."):  # no subclass has overridden it
-            return self._request(txn.get_many(names, consistency), timeout)
-        return self._get_many_by_txn(names, timeout)
+        try:
+            if names and self.txn.__module__.startswith("dengine."):  # no subclass overrides it
+                return await self._request(txn.get_many(names, consistency), timeout)
+            return await self._get_many_by_txn(names, timeout)
+        except errors.TooLargeError as error:
+            if str(error).startswith(OUTCOMES["TOO_MUCH_AT_ONCE"].what):  # it lists every limit
+                raise values_too_large() from None
+            raise
 
     async def _get_many_by_txn(
         self, keys: list[bytes], timeout: float | None

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from dengine import errors
 from dengine._api._sync import Database
 from dengine._model.arguments import RangeArguments, check_consistency, check_keys
-from dengine._model.outcomes import failure
+from dengine._model.outcomes import OUTCOMES, failure, values_too_large
 from dengine._model.types import Bytes, Consistency, Entry, Item, Page
 from dengine._recipes.backend import LOCK_VERSION, QueuePosition, RangePart, WatchedKeys, Writes
 from dengine._recipes.deletions import delete_in_chunks
@@ -127,9 +127,14 @@ class HttpBackend(BaseClient, Database):
     ) -> list[bytes | None]:
         names = check_keys(keys)
         check_consistency(consistency)
-        if names and self.txn.__module__.startswith("dengine."):  # no subclass has overridden it
-            return self._request(txn.get_many(names, consistency), timeout)
-        return self._get_many_by_txn(names, timeout)
+        try:
+            if names and self.txn.__module__.startswith("dengine."):  # no subclass overrides it
+                return self._request(txn.get_many(names, consistency), timeout)
+            return self._get_many_by_txn(names, timeout)
+        except errors.TooLargeError as error:
+            if str(error).startswith(OUTCOMES["TOO_MUCH_AT_ONCE"].what):  # it lists every limit
+                raise values_too_large() from None
+            raise
 
     def _get_many_by_txn(self, keys: list[bytes], timeout: float | None) -> list[bytes | None]:
         if not keys:
