@@ -43,7 +43,7 @@ from dengine._recipes.async_locks import AsyncLock, lead
 from dengine._recipes.deletions import delete_in_chunks
 from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch, MachineProxy
 from dengine._recipes.locks import fenced, fenced_count
-from dengine._recipes.many import fill_batch
+from dengine._recipes.many import Progress, fill_batch
 from dengine._recipes.mirrors import IDLE_CHECK_S, AsyncMirror
 from dengine._recipes.once import once_async
 from dengine._recipes.transact import Retries, backoff
@@ -303,9 +303,12 @@ class AsyncDatabase(AsyncLeaseBackend):
         """
         # Copy each pair before the next is read, because a generator may reuse its buffer.
         pairs = chain(pairs_of(other), more.items())
-        await self._write([(as_bytes(key), as_bytes(value)) for key, value in pairs])
+        with Progress("written") as progress:
+            await self._write([(as_bytes(key), as_bytes(value)) for key, value in pairs], progress)
 
-    async def _write(self, changes: Sequence[tuple[bytes, bytes | None]]) -> None:
+    async def _write(
+        self, changes: Sequence[tuple[bytes, bytes | None]], progress: Progress
+    ) -> None:
         """Write the changes in batches. A value of None deletes the key."""
         done = 0
         most = MAX_KEYS
@@ -315,6 +318,7 @@ class AsyncDatabase(AsyncLeaseBackend):
                 async with self.batch() as batch:
                     count = fill_batch(batch, changes[done : done + most])
                 done += count
+                progress.count += count
             except TooLargeError as error:
                 if count < 2 or error.outcome:
                     raise

@@ -39,7 +39,7 @@ from dengine._recipes.deletions import delete_in_chunks
 from dengine._recipes.interfaces import Batch, MachineProxy, RangeIterator, Watch
 from dengine._recipes.leases import Lease
 from dengine._recipes.locks import Lock, fenced, fenced_count, lead
-from dengine._recipes.many import fill_batch
+from dengine._recipes.many import Progress, fill_batch
 from dengine._recipes.mirrors import IDLE_CHECK_S, Mirror
 from dengine._recipes.once import once
 from dengine._recipes.transact import Retries, backoff
@@ -299,9 +299,10 @@ class Database(DictOperations):
         """
         # Copy each pair before the next is read, because a generator may reuse its buffer.
         pairs = chain(pairs_of(other), more.items())
-        self._write([(as_bytes(key), as_bytes(value)) for key, value in pairs])
+        with Progress("written") as progress:
+            self._write([(as_bytes(key), as_bytes(value)) for key, value in pairs], progress)
 
-    def _write(self, changes: Sequence[tuple[bytes, bytes | None]]) -> None:
+    def _write(self, changes: Sequence[tuple[bytes, bytes | None]], progress: Progress) -> None:
         """Write the changes in batches. A value of None deletes the key."""
         done = 0
         most = MAX_KEYS
@@ -311,6 +312,7 @@ class Database(DictOperations):
                 with self.batch() as batch:
                     count = fill_batch(batch, changes[done : done + most])
                 done += count
+                progress.count += count
             except TooLargeError as error:
                 if count < 2 or error.outcome:
                     raise

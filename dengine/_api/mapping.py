@@ -12,6 +12,7 @@ from dengine._model.arguments import MAX_KEYS
 from dengine._model.types import Bytes
 from dengine._recipes.leases import LeaseBackend
 from dengine._recipes.locks import WAITERS, is_lock_key
+from dengine._recipes.many import Progress
 from dengine._recipes.transact import after, backoff, key_lock
 from dengine.errors import NoSpaceError
 
@@ -26,7 +27,9 @@ class DictOperations(LeaseBackend):
         def get(self, key: Bytes) -> bytes | None: ...
         def delete_range(self, *, start: Bytes | None = None) -> int: ...
         def pop(self, key: Bytes, default: None) -> bytes | None: ...
-        def _write(self, changes: Sequence[tuple[bytes, bytes | None]]) -> None: ...
+        def _write(
+            self, changes: Sequence[tuple[bytes, bytes | None]], progress: Progress
+        ) -> None: ...
         def __len__(self) -> int: ...  # by its subclasses, or a mock of Database would be false
 
     def __getitem__(self, key: Bytes) -> bytes:
@@ -79,11 +82,12 @@ class DictOperations(LeaseBackend):
 
     def clear(self) -> None:
         """Delete all keys except those of locks, in batches that need little memory."""
-        for keys in self._pages(MAX_KEYS):
-            try:
-                self._write([(key, None) for key in keys if not self._is_lock(key)])
-            except NoSpaceError:  # a range deletion takes less log space than its keys
-                self.delete_range(start=keys[0])
+        with Progress("deleted") as progress:
+            for keys in self._pages(MAX_KEYS):
+                try:
+                    self._write([(key, None) for key in keys if not self._is_lock(key)], progress)
+                except NoSpaceError:  # a range deletion takes less log space than its keys
+                    progress.count += self.delete_range(start=keys[0])
 
     def _pages(self, size: int) -> Iterator[list[bytes]]:
         """Yield all keys, in lists that are each read at the latest revision."""

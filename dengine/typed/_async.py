@@ -13,6 +13,7 @@ from dengine._model.arguments import MAX_KEYS, Duration, Fence, LeaseOrId, pairs
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import public
 from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch
+from dengine._recipes.many import Progress
 from dengine._recipes.transact._async import AsyncTransaction
 from dengine._values.codecs import decode_error
 from dengine.errors import ArgumentError, ConflictError, RequestError
@@ -265,32 +266,35 @@ class AsyncTyped(AsyncTypedBase[T]):
         """
         is_batched = isinstance(other, BATCHED)
         pairs: list[tuple[str, bytes]] = []
-        try:
-            for key, value in chain(pairs_of(other), more.items()):
-                pairs.append(self._encode(key, value))
-                if not is_batched or len(pairs) == MAX_KEYS:
-                    full = pairs
-                    pairs = []  # first, so that they are not written again after an error
-                    await self._write(full)
-        except Exception as error:
-            pass_interrupt(error)
-            await self._write(pairs)
-            error.add_note("The pairs that came before this error may have been written.")
-            raise
-        await self._write(pairs)
+        with Progress("written") as progress:
+            try:
+                for key, value in chain(pairs_of(other), more.items()):
+                    pairs.append(self._encode(key, value))
+                    if not is_batched or len(pairs) == MAX_KEYS:
+                        full = pairs
+                        pairs = []  # first, so that they are not written again after an error
+                        await self._write(full, progress)
+            except Exception as error:
+                pass_interrupt(error)
+                await self._write(pairs, progress)
+                error.add_note("The pairs that came before this error may have been written.")
+                raise
+            await self._write(pairs, progress)
 
-    async def _write(self, pairs: list[tuple[str, bytes]]) -> None:
+    async def _write(self, pairs: list[tuple[str, bytes]], progress: Progress) -> None:
         """Write in one batch. If that is refused, find the limit or the bad pair by halving."""
         if len(pairs) == 1:
             await self._store.put(*pairs[0])
+            progress.count += 1
         elif pairs:
             with suppress(RequestError, UnicodeError):
                 async with self._store.batch() as batch:
                     for key, value in pairs:
                         batch[key] = value
+                progress.count += len(pairs)
                 return
-            await self._write(pairs[: len(pairs) // 2])
-            await self._write(pairs[len(pairs) // 2 :])
+            await self._write(pairs[: len(pairs) // 2], progress)
+            await self._write(pairs[len(pairs) // 2 :], progress)
 
     async def clear(self) -> None:
         """Delete all keys under the prefix, except those of locks."""

@@ -15,6 +15,7 @@ import pytest
 import dengine
 from dengine._core.shared.direct import NodeMemory
 from dengine._core.shared.table import NodeTable, discard_stores
+from dengine._recipes.many import Progress
 from dengine._shared.handshake import greet
 from dengine.errors import NoMemoryError
 from tests.shared.processes import WAIT_S, kill, memory_mib, node_pid, paused
@@ -137,7 +138,8 @@ def test_memory_returns_when_an_iterator_ends(path, size):
     with opened(path) as db, files_of(path) as (_, store):
         db.update(data := {b"%06d" % i: bytes(size) for i in range(60 * MIB // size)})
         keys = db.keys()
-        db._write([(key, None) for i, key in enumerate(data) if i % (MIB // size)])
+        deletions = [(key, None) for i, key in enumerate(data) if i % (MIB // size)]
+        db._write(deletions, Progress("deleted"))
         db["large"] = bytes(2 * MIB)  # memory is checked after each MiB of log
         db["k"] = "v"
         assert mib(store) > 60
