@@ -270,7 +270,7 @@ class AsyncDatabase(AsyncLeaseBackend):
             pause = backoff(monotonic() - began, conflicts - POP_CONFLICTS)
             if may_take and not overrides(self, "entry", "delete"):
                 try:
-                    value = await self._take(as_bytes(key), entry.revision)
+                    value = await self._take(as_bytes(key))
                     if value is None:
                         break
                     return value

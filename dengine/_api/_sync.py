@@ -266,7 +266,7 @@ class Database(DictOperations):
             pause = backoff(monotonic() - began, conflicts - POP_CONFLICTS)
             if may_take and not overrides(self, "entry", "delete"):
                 try:
-                    value = self._take(as_bytes(key), entry.revision)
+                    value = self._take(as_bytes(key))
                     if value is None:
                         break
                     return value

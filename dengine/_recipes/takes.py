@@ -15,7 +15,7 @@ EVENT_WAIT_S = 30.0  # for the watch, which may have to fail over
 def take(db: Backend, key: bytes, watch: Callable[[int], Watch]) -> bytes | None:
     """Delete the key and return its value, or None if it does not exist.
 
-    `watch(revision)` returns a watch of the key that starts at or before that revision.
+    `watch(revision)` returns a watch of the key that starts after that revision.
     """
     exists = {"key": key, "exists": True}
     operations = [{"get": {"key": key}}, {"delete": {"key": key}}]
@@ -32,8 +32,7 @@ def take(db: Backend, key: bytes, watch: Callable[[int], Watch]) -> bytes | None
                 [change] = event.changes
                 if event.revision == revision and change.previous is not None:
                     return change.previous
-                if event.revision >= revision:
-                    break
+                break
     raise OutcomeUnknownError(
         f"the key {key!r:.100} was deleted at revision {revision}, but the response with its value "
         f"was lost; a watch with since={revision - 1} and previous=True may still find it"

@@ -44,6 +44,22 @@ def test_watch_supplies_the_value_of_a_lost_response(url, kind):
         assert (db.pop("hits"), other.pop("hits")) == (b"latest", b"later")
 
 
+@pytest.mark.long
+def test_history_that_has_moved_on_since_the_read_does_not_matter(tmp_path):
+    def conflict(*_, **__):
+        for _ in range(4):
+            other.put("large", bytes(600_000))
+        raise errors.ConflictError("another write came first")
+
+    with Cluster(tmp_path, 1, settings={"watch.history_bytes": 1 << 20}) as cluster:
+        url = f"127.0.0.1:{cluster.nodes[cluster.wait_leader()].http}"
+        with Client(url) as db, Client(url) as other:
+            db.put("hits", "first")
+            db.delete = conflict
+            lose_responses(db, other)
+            assert db.pop("hits") == b"latest"
+
+
 def test_value_that_cannot_be_recovered_is_an_error(url, monkeypatch):
     def compacted(_):
         raise errors.CompactedError("compacted", 1)

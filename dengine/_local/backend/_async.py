@@ -51,7 +51,7 @@ class AsyncCoreBackend(AsyncBackend):
 
         return self._run(delete_in_chunks(delete, limit))
 
-    def _take(self, key: bytes, since: int) -> Awaitable[bytes | None]:
+    def _take(self, key: bytes) -> Awaitable[bytes | None]:
         def watch(revision: int) -> AsyncWatch:
             return self._watch((key, None, None, None), revision, True, EVENT_WAIT_S)
 

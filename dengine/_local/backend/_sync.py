@@ -47,7 +47,7 @@ class CoreBackend(Backend):
 
         return self._run(delete_in_chunks(delete, limit))
 
-    def _take(self, key: bytes, since: int) -> bytes | None:
+    def _take(self, key: bytes) -> bytes | None:
         def watch(revision: int) -> Watch:
             return self._watch((key, None, None, None), revision, True, EVENT_WAIT_S)
 

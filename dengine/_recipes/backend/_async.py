@@ -46,8 +46,8 @@ class AsyncBackend(ABC):
     ) -> Awaitable[int]: ...
 
     @abstractmethod
-    def _take(self, key: bytes, since: int) -> Awaitable[bytes | None]:
-        """Delete a key and return its value in one commit. `since` is a recent revision.
+    def _take(self, key: bytes) -> Awaitable[bytes | None]:
+        """Delete a key and return its value in one commit.
 
         After a RequestError or NotProposedError, nothing was changed.
         """

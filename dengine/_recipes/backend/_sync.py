@@ -47,8 +47,8 @@ class Backend(ABC):
     ) -> int: ...
 
     @abstractmethod
-    def _take(self, key: bytes, since: int) -> bytes | None:
-        """Delete a key and return its value in one commit. `since` is a recent revision.
+    def _take(self, key: bytes) -> bytes | None:
+        """Delete a key and return its value in one commit.
 
         After a RequestError or NotProposedError, nothing was changed.
         """

@@ -94,19 +94,22 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
             return await delete(limit)
         return await self._run(delete_in_chunks(delete, limit))
 
-    async def _take(self, key: bytes, since: int) -> bytes | None:
+    async def _take(self, key: bytes) -> bytes | None:
         """A lost response is common here, so this first makes sure that it can watch the key."""
 
-        def watch(_: int) -> AsyncWatch:
+        def watch(revision: int) -> AsyncWatch:
+            state.skip_to(revision)
             return self._open_watch(
                 state, lambda each: self._drive(each, EVENT_WAIT_S), EVENT_WAIT_S
             )
 
-        with closing(WatchState(key, None, None, None, since, True, self._silence)) as state:
+        with closing(WatchState(key, None, None, None, None, True, self._silence)) as state:
             try:
                 state.begin(await self._request(state.request(), OPEN_WATCH_S))
             except errors.UnavailableError as error:
                 raise errors.NotProposedError(f"nothing was changed, because {error}") from None
+            if state.stream is None:
+                raise errors.NotProposedError("nothing was changed, because the watch has ended")
             return await take(self, key, watch)
 
     # -------------------------------------------------------------------------------------- reads

@@ -57,6 +57,7 @@ class WatchState:
         self._process = os.getpid()
         self.next_at = 0.0  # earliest time to reconnect
         self._backoff = 0.0
+        self._skipped = -1  # see `skip_to`
         self._events: deque[tuple[int, Event | None]] = deque()  # None: progress without changes
         self._partial: list[bytes] = []  # the start of an incomplete line
         self._fields: dict[bytes, bytes] = {}  # the fields of an incomplete event
@@ -101,11 +102,17 @@ class WatchState:
             self.delivered = self.revision
         return self.revision is not None
 
+    def skip_to(self, revision: int) -> None:
+        """Ignore the changes up to `revision`, also when reconnecting. Call it before `next`."""
+        self.revision = self.delivered = self._skipped = revision
+
     def next(self) -> Event | None:
         """Return a buffered event or None, and count the previous event as processed."""
         self.revision = None if self.revision is None else max(self.revision, self.delivered)
         while self._events:
             revision, changes = self._events.popleft()
+            if revision <= self._skipped:
+                continue
             if changes is None:
                 self.revision = self.delivered = revision
                 continue
