@@ -20,7 +20,7 @@ from dengine._server.http.handler import Handler, Request, Response, with_proble
 from dengine._server.http.leader import NodeRole, role
 from dengine._server.http.leases import LeaseInfo, LeasePage, Leases, Renewal, Revocation, only_post
 from dengine._server.http.limits import Limits, NodeLimits
-from dengine._server.http.locks import Holder, Locks, QueuePosition, Waiter
+from dengine._server.http.locks import Holder, Locks, QueuePosition, Waiter, only_acquire
 from dengine._server.http.machines import Machines
 from dengine._server.http.openapi import (
     BOOL,
@@ -33,7 +33,6 @@ from dengine._server.http.openapi import (
     OBJECT,
     TEXT,
     TTL,
-    TXN_OPERATIONS,
     WRITTEN,
     Operation,
     array,
@@ -96,6 +95,7 @@ STRUCTS = (
     Waiter,
 )
 WAIT = {"type": "number", "minimum": 0, "description": "Seconds, below the request timeout."}
+HOLDER = TEXT | {"description": "The value of the lock's key. Defaults to the caller's address."}
 NO_KEY, NO_MACHINES = "The key does not exist.", "This node has no state machines."
 ROUTES: tuple[Route, ...] = (
     Route(
@@ -124,7 +124,7 @@ ROUTES: tuple[Route, ...] = (
             {JSON: WRITTEN},
             ["ttl", "lease", "lock", "token"],
             {BYTES: TEXT},
-            errors=[412, 415],
+            errors=[412, 415, 423],
         ),
     ),
     Route(
@@ -138,7 +138,7 @@ ROUTES: tuple[Route, ...] = (
             "The revision, and 1 if the key existed or else 0.",
             {JSON: DELETED},
             ["lock", "token"],
-            errors=[412, 415],
+            errors=[412, 415, 423],
         ),
     ),
     Route(
@@ -188,7 +188,7 @@ ROUTES: tuple[Route, ...] = (
             "The revision of the write.",
             {JSON: WRITTEN},
             body={JSON: ref("Post")},
-            errors=[412, 415],
+            errors=[412, 415, 423],
         ),
     ),
     Route(
@@ -209,14 +209,8 @@ ROUTES: tuple[Route, ...] = (
                     "linearizable, whatever the node's policy.",
                 )
             },
-            body={
-                JSON: fields(
-                    closed=True,
-                    compare=array(OBJECT),
-                    then=TXN_OPERATIONS,
-                    otherwise=TXN_OPERATIONS,
-                )
-            },
+            body={JSON: ref("Transaction")},
+            errors=[423],
         ),
     ),
     Route(
@@ -315,6 +309,7 @@ ROUTES: tuple[Route, ...] = (
             "Server-sent events, one per revision.",
             {watch.EVENTS: TEXT},
             watch.PARAMETERS,
+            gone="The changes that the watch needs have been compacted.",
             overrides={"key": (TEXT, "Watch this single key instead of a range.")},
         ),
     ),
@@ -352,7 +347,7 @@ ROUTES: tuple[Route, ...] = (
             "Take a lock, which is held until its lease ends",
             "The fencing token.",
             {JSON: ref("Holder")},
-            body={JSON: fields("lease", closed=True, lease=LEASE, wait=WAIT)},
+            body={JSON: fields("lease", closed=True, lease=LEASE, wait=WAIT, holder=HOLDER)},
             not_found="The lease does not exist.",
             conflict="The lock is held. The lease keeps its place in the queue.",
             idempotency_key=False,
@@ -409,7 +404,7 @@ ROUTES: tuple[Route, ...] = (
                 JSON: OBJECT
                 | {
                     "additionalProperties": OBJECT
-                    | {"additionalProperties": fields("takes changes", changes=BOOL)}
+                    | {"additionalProperties": fields("takes changes", takes=TEXT, changes=BOOL)}
                 }
             },
             not_found=NO_MACHINES,
@@ -426,12 +421,8 @@ ROUTES: tuple[Route, ...] = (
             "The return value.",
             {JSON: fields("result", result={})},
             ["consistency"],
-            {
-                JSON: {
-                    "type": ["object", "array"],
-                    "description": "The arguments, by name or position.",
-                }
-            },
+            # With a union of the two types, OpenAPI Generator writes Go that does not compile.
+            {JSON: {"description": "The arguments: an object by name, or an array by position."}},
             optional_body=True,
             errors=[406],
             not_found=NO_MACHINES,
@@ -515,6 +506,7 @@ def client_routes(
     table = protected(CLIENT, table, admission)
     table["/kv"]["*"] = lambda _: Problem.METHOD_KV
     table["/leases/renew"]["*"] = only_post
+    table["/locks/"]["*"] = only_acquire
     return table
 
 

@@ -53,6 +53,31 @@ def test_it_is_the_lock_of_the_python_api(ports, client):
         assert first.token < token < last.token
 
 
+def test_holder_is_the_value_of_the_key(ports, client):
+    named, unnamed = grant(ports[0]), grant(ports[0])
+    token = acquire(ports[0], "named", named, holder="café 7").json["token"]
+    assert acquire(ports[1], "named", named, holder="other").json["token"] == token
+    assert acquire(ports[0], "named", unnamed).status == 409
+    first, second = client.values("named/")
+    assert first.decode() == "café 7"
+    assert second.startswith(b"127.0.0.1")
+
+
+def test_holder_has_the_size_limit_of_a_value(ports, client):
+    holder = "x" * (request(ports[0], "GET", "/limits").json["value_bytes"] + 1)
+    assert acquire(ports[0], "large", grant(ports[0]), holder=holder).status == 413
+    assert client.count("large/") == 0
+
+
+def test_delete_says_how_to_release_the_lock(ports, client):
+    with client.lock("kept/a"):
+        refused = request(ports[0], "DELETE", "/locks/kept/a")
+        assert (refused.status, refused.headers["Allow"]) == (405, "POST")
+        assert refused.json["code"] == "method_not_allowed"
+        assert "revoke its lease with DELETE /leases/ID" in refused.json["detail"]
+        assert client.count("kept/") == 1
+
+
 def test_waiters_keep_their_places_and_wake_in_order(ports, client):
     ids = [grant(port) for port in ports]
     with ThreadPoolExecutor() as pool:
@@ -187,6 +212,7 @@ def test_waiting_needs_no_history(tmp_path):
         *(("/locks/a", body) for body in ("", "[]", "{}", '{"lease": 1, "ttl": 1}')),
         *(("/locks/a", f'{{"lease": {id}}}') for id in (0, -1, 2**63, 1.5, '"1"', "true")),
         *(("/locks/a", f'{{"lease": 1, "wait": {s}}}') for s in (-1, 5, '"1"', "true", "null")),
+        *(("/locks/a", f'{{"lease": 1, "holder": {s}}}') for s in (1, "[]", "null", r'"\ud800"')),
         *((f"/waiter?key=a/lock@{id}&ttl=1", "") for id in ("", "1", "0" * 16, f"{2**52:016x}")),
         *((f"/waiter?key=a/lock@{1:016x}{ttl}", "") for ttl in ("", "&ttl=0", "&ttl=nan")),
         (f"/waiter?key=/lock@{1:016x}&ttl=1", ""),

@@ -73,7 +73,7 @@ class Locks:
         """Queue the lease for a lock, and wait. A retry is safe, so Idempotency-Key is ignored."""
         request.parameters()
         name = locks.Name(unquote_to_bytes(request.path.removeprefix("/locks/")))
-        body = fields(request, "lease", wait=0)
+        body = fields(request, "lease", wait=0, holder=request.peer)
         if not (lease := lease_id(body["lease"])):
             raise RequestError("lease must be a lease ID; use the ID returned by POST /leases")
         if type(wait := body["wait"]) not in (int, float) or not 0 <= wait < self.deadline_s:
@@ -81,8 +81,10 @@ class Locks:
                 f"wait must be a number of seconds below {self.deadline_s:g}, the request "
                 "timeout; to wait longer, repeat the request"
             )
+        if not isinstance(holder := body["holder"], str):
+            raise RequestError("holder must be a string, such as a host name and a process ID")
         key = name.key(lease)
-        owner = request.peer.encode()
+        owner = holder.encode()
         now = asyncio.get_running_loop().time
         end = now() + wait
         deadline = now() + self.deadline_s
@@ -175,3 +177,12 @@ class Locks:
             ahead is not None, quote(ahead[len(prefix) :]) if ahead else None, orphan
         )
         return Response(msgspec.json.encode(position), headers={"Dengine-Revision": str(read_at)})
+
+
+def only_acquire(_: Request) -> Response:
+    return problem_response(
+        "This path accepts only POST. To release a lock, revoke its lease with DELETE /leases/ID.",
+        "method_not_allowed",
+        405,
+        {"Allow": "POST"},
+    )

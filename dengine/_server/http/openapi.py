@@ -1,8 +1,11 @@
 """Builds the OpenAPI document of the client port from the rows of ../route_table.py.
 
 Schemas come from the msgspec structs that the handlers use, and error responses from the outcome
-table. Only JSON that is parsed or written without a struct is spelled out. A test checks a running
-node against the document.
+table. Only JSON that is parsed or written without a struct is spelled out. Tests check a running
+node against the document, and run clients that are generated from it.
+
+Generators turn a union into code that is awkward to use, so alternatives are optional fields of one
+object wherever the JSON allows it.
 """
 
 from __future__ import annotations
@@ -40,17 +43,41 @@ def ref(name: str) -> Spec:
     return {"$ref": REF.format(name=name)}
 
 
+def nullable(schema: Spec) -> Spec:
+    return schema | {"type": [schema["type"], "null"]}
+
+
+def binary(*names: str) -> dict[str, Spec]:
+    """Return the two fields of each byte string: as text, and in base64."""
+    return {name + suffix: TEXT for name in names for suffix in ("", "_base64")}
+
+
+def arguments(properties: Mapping[str, Spec], description: str) -> Spec:
+    return fields("", closed=True, **properties) | {"description": description}
+
+
+def relation(operand: Spec) -> Spec:
+    """Return the schema of {">": operand}. It is a map, since signs are not identifiers."""
+    return ONE_FIELD | {
+        "description": "One of `=`, `!=`, `>` and `<`, with its operand.",
+        "propertyNames": {"enum": ["=", "!=", ">", "<"]},
+        "additionalProperties": operand,
+    }
+
+
 TEXT: Spec = {"type": "string"}
 BOOL: Spec = {"type": "boolean"}
 OBJECT: Spec = {"type": "object"}
 NAME = TEXT | {"minLength": 1}
 FLAG = TEXT | {"enum": ["1", "0"]}
-NUMBER: Spec = {"type": "integer", "minimum": 0, "maximum": 2**63 - 1}
+INTEGER: Spec = {"type": "integer", "format": "int64"}  # without a format, many clients use 32 bits
+NUMBER = INTEGER | {"minimum": 0}
 LEASE = NUMBER | {"minimum": 1}
 TTL: Spec = {"type": "number", "minimum": 0.001, "maximum": 3.1e9}
-TXN_OPERATIONS = array(
-    OBJECT | {"minProperties": 1, "maxProperties": 1, "additionalProperties": OBJECT}
-)
+ONE_FIELD = OBJECT | {"minProperties": 1, "maxProperties": 1}
+KEY = binary("key")
+RANGE = binary("prefix", "start", "end")
+LIMIT = NUMBER | {"minimum": 1}
 WRITTEN = fields("revision", revision=NUMBER)
 DELETED = fields("revision deleted", revision=NUMBER, deleted=NUMBER)
 SCHEMAS = {
@@ -72,16 +99,104 @@ SCHEMAS = {
         revision=NUMBER,
         created=NUMBER,
         version=NUMBER,
-        lease={"type": ["integer", "null"]},
+        lease=nullable(LEASE),
         remaining={"type": ["number", "null"]},
+    ),
+    "Transaction": fields(
+        closed=True,
+        compare=array(ref("Comparison")),
+        then=array(ref("Operation")),
+        otherwise=array(ref("Operation")),
+    ),
+    "Comparison": arguments(
+        {
+            **KEY,
+            **RANGE,
+            "value": ref("ValueCondition"),
+            "value_base64": TEXT,
+            "exists": BOOL,
+            **dict.fromkeys(
+                ("revision", "created", "version", "lease", "count", "newest", "oldest"),
+                ref("NumberCondition"),
+            ),
+        },
+        "A key or a range, and one field to compare. `count`, `newest` and `oldest` need a range. "
+        "To fence a transaction, compare `oldest` of the prefix `NAME/lock@` with the token.",
+    ),
+    "NumberCondition": {"oneOf": [NUMBER, relation(NUMBER)]},
+    "ValueCondition": {"oneOf": [TEXT, relation(TEXT)]},
+    "Operation": ONE_FIELD
+    | arguments(
+        {
+            "put": ref("PutOperation"),
+            "get": ref("KeyOperation"),
+            "entry": ref("KeyOperation"),
+            "delete": ref("KeyOperation"),
+            "items": ref("ListOperation"),
+            "keys": ref("ListOperation"),
+            "count": ref("CountOperation"),
+            "delete_range": ref("DeleteRangeOperation"),
+            "add": ref("AddOperation"),
+            "touch": ref("TouchOperation"),
+            "txn": ref("Transaction"),
+        },
+        "Exactly one operation. A nested `txn` cannot contain another.",
+    ),
+    "PutOperation": arguments(
+        binary("key", "value") | {"ttl": TTL, "lease": LEASE},
+        "A key and its value, with at most one of `ttl` and `lease`.",
+    ),
+    "KeyOperation": arguments(KEY, "The key to read or delete."),
+    "ListOperation": arguments(RANGE | {"limit": LIMIT, "reverse": BOOL}, "The range to read."),
+    "CountOperation": arguments(RANGE, "The range to count."),
+    "DeleteRangeOperation": arguments(
+        RANGE | {"limit": LIMIT}, "The range to delete, which needs at least one bound."
+    ),
+    "AddOperation": arguments(
+        KEY | {"n": INTEGER, "ttl": TTL}, "A counter, and the number to add (1 by default)."
+    ),
+    "TouchOperation": arguments(
+        KEY | {"ttl": TTL}, "A key and its new TTL. Without one, the key no longer expires."
     ),
     "Outcome": fields(
         "succeeded revision number results",
         succeeded=BOOL,
         revision=NUMBER,
-        number=NUMBER | {"minimum": -(2**63)},
-        results={"type": ["array", "null"]},
+        number=INTEGER,
+        results=nullable(array(ref("OperationResult")))
+        | {"description": "One for each operation that ran. A retried write may get null."},
     ),
+    "OperationResult": nullable(
+        fields(
+            key=TEXT,
+            key_base64=TEXT,
+            value=ref("ResultValue"),
+            value_base64=TEXT,
+            revision=NUMBER,
+            created=NUMBER,
+            version=NUMBER,
+            lease=LEASE,
+            items=array(ref("Item")),
+            count=NUMBER,
+            deleted=ref("ResultDeleted"),
+            touched=BOOL,
+            succeeded=BOOL,
+            results=array(ref("OperationResult")),
+        )
+    )
+    | {
+        "description": "`put` returns `revision`; `get` and `entry` an item, or null for a missing "
+        "key; `items` and `keys` `items`; `count` `count`; `delete` and `delete_range` `deleted`; "
+        "`add` `value`; `touch` `touched`; and `txn` `succeeded` and `results`."
+    },
+    "ResultDeleted": {
+        "description": "Whether `delete` found its key, or how many keys `delete_range` deleted.",
+        "oneOf": [BOOL, NUMBER],
+    },
+    "ResultValue": {
+        "description": "The text that `get` or `entry` read, or the sum after `add`.",
+        "oneOf": [TEXT, INTEGER],
+    },
 }
 
 # Schema and description by parameter name. An operation may override an entry.
@@ -133,6 +248,7 @@ class Operation:
     errors: Sequence[int] = ()  # in addition to those implied by the other fields
     not_found: str = ""  # description of the 404 response
     conflict: str = ""  # description of the 409 response
+    gone: str = ""  # description of the 410 response
     idempotency_key: bool = True  # accepted, unless this is a GET
     overrides: Mapping[str, tuple[Spec, str]] = field(default_factory=dict)
 
@@ -144,6 +260,8 @@ def document(operations: Mapping[str, Operation], types: Sequence[type]) -> byte
         method, path = route.split()
         paths.setdefault(path, {})[method.lower()] = render(route, operation)
     _, structs = msgspec.json.schema_components(types, ref_template=REF)
+    for struct in structs.values():
+        struct["properties"] = {name: portable(each) for name, each in struct["properties"].items()}
     return msgspec.json.encode(
         {
             "openapi": "3.1.0",
@@ -161,6 +279,22 @@ def document(operations: Mapping[str, Operation], types: Sequence[type]) -> byte
     )
 
 
+def portable(schema: Spec) -> Spec:
+    """Rewrite msgspec's schema of a field so that generators give it a plain type of full width."""
+    # A default makes a field required in TypeScript.
+    schema = {name: value for name, value in schema.items() if name != "default"}
+    match schema:
+        case {"anyOf": [dict(other), {"type": "null"}], **rest}:
+            return nullable(portable(other | rest))
+        case {"anyOf": [{"type": "integer"}, {"type": "number"}], **rest}:
+            return rest | {"type": "number"}
+        case {"items": dict(items)}:
+            return schema | array(portable(items))
+        case {"type": "integer"}:
+            return schema | INTEGER
+    return schema
+
+
 def render(route: str, operation: Operation) -> Spec:
     """Return the OpenAPI Operation Object."""
     is_write = not route.startswith("GET")
@@ -172,10 +306,8 @@ def render(route: str, operation: Operation) -> Spec:
         "query": operation.query,
     }
     errors = error_codes(is_write, *operation.errors, *((409, 422) if keyed else ()))
-    if operation.not_found:
-        errors[404] = operation.not_found
-    if operation.conflict:
-        errors[409] = operation.conflict
+    described = {404: operation.not_found, 409: operation.conflict, 410: operation.gone}
+    errors |= {status: text for status, text in described.items() if text}
     spec: Spec = {
         "operationId": operation.name,
         "summary": operation.summary,
