@@ -34,6 +34,8 @@ LANGUAGES = {
     ".conf": "nginx",
     ".json": "json",
     ".sh": "sh",
+    ".go": "go",
+    ".mts": "typescript",
 }
 EXTERNAL = re.compile(
     r"""<(?:link|script|img|iframe|source)\b[^>]*?\b(?:href|src)=["']?

@@ -57,6 +57,7 @@ DEBUGGED = (
 LONG = (
     "tests/chaos/test_chaos.py",
     "tests/store/test_corruption.py",
+    "tests/http/test_generated_clients.py",
     "tests/life/",
     "tests/node/test_membership.py",
     "tests/pure/test_wheel.py::test_contract_suite",

@@ -21,5 +21,12 @@ jobs:
         with:
           fetch-depth: 0  # the releases are built from the history
           persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+      - uses: actions/setup-node@v5
+        with:
+          node-version: "20"
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run full

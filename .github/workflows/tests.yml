@@ -29,6 +29,10 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
       - run: sudo apt-get update
       - run: sudo apt-get install --yes --no-install-recommends libnghttp2-dev nginx haproxy strace
       - run: make lint

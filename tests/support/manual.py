@@ -3,7 +3,8 @@
 The code blocks of a page run in order, in a temporary directory with a copy of `config/`. A `text`
 block is the expected output of the block before it. Default ports are replaced with free ones.
 Nothing is built or installed: `make test` and `pip install .` are skipped, and `make start-cluster`
-runs only the last command of its recipe.
+runs only the last command of its recipe. tests/http/test_generated_clients.py runs the blocks that
+need Go or npm.
 """
 
 import os
@@ -30,6 +31,7 @@ SERVERS = {
     "dengine serve": (10001,),
 }
 FENCED = re.compile(r"^```(\w*)\n(.*?)\n```$", re.MULTILINE | re.DOTALL)
+INSTALLS = re.compile(r"^(go|npm) |(make test|pip install \.)$")
 TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 15.0 * SLOWDOWN
 
@@ -121,7 +123,7 @@ class Shell:
             return self.run(sys.executable, "-W", "error", "-", stdin=code)
         elif server := next((name for name in SERVERS if code.startswith(name)), None):
             self.start(shlex.split(code), SERVERS[server])
-        elif not code.endswith(("make test", "pip install .")):
+        elif not INSTALLS.search(code):
             assert block.language == "sh", block
             return self.run("sh", "-e", stdin=code)
         return ""
