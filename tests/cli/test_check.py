@@ -166,12 +166,13 @@ def meta_slot(directory: Path) -> None:
 
 def test_revision_jump_is_not_damage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A single MemFirst node is killed and then restarted with a different boot ID."""
+    unfinished = shutil.ignore_patterns("*.new")  # the allocator may rename one during the copy
     with dengine.open(tmp_path / "running", strategy="MemFirst") as store:
         store["k"] = "v"
-        directory = Path(shutil.copytree(tmp_path / "running", tmp_path / "killed"))
+        directory = shutil.copytree(tmp_path / "running", tmp_path / "killed", ignore=unfinished)
     with dengine.open(directory, strategy="MemFirst") as store:
         assert store.put("k", "same kernel") == 2
-        again = Path(shutil.copytree(directory, tmp_path / "again"))
+        again = shutil.copytree(directory, tmp_path / "again", ignore=unfinished)
     monkeypatch.setattr(datadir, "kernel_boot_id", lambda: b"another kernel..")
     with dengine.open(again, strategy="MemFirst") as store:
         assert store["k"] == b"same kernel"
