@@ -28,11 +28,11 @@ def take(db: Backend, key: bytes, watch: Callable[[int], Watch]) -> bytes | None
     revision = outcome.revision
     with ignoring_watch_timeout(Error):
         with watch(revision - 1) as events:
-            for event in events:
-                [change] = event.changes
-                if event.revision == revision and change.previous is not None:
-                    return change.previous
-                break
+            event = next(events, None)
+        if event is not None and event.revision == revision:
+            [change] = event.changes
+            if change.previous is not None:
+                return change.previous
     raise OutcomeUnknownError(
         f"the key {key!r:.100} was deleted at revision {revision}, but the response with its value "
         f"was lost; a watch with since={revision - 1} and previous=True may still find it"
