@@ -154,7 +154,9 @@ def use_keys(nodes: Secured) -> None:
     assert "put\tapp/b\t2" in nodes.do(
         "watch", "app/", "--since", revision, "--limit", 1, token=web
     )
-    file, exported = nodes.directory / "keys.jsonl", nodes.do("export", "app/", token=web)
+    file = nodes.directory / "keys.jsonl"
+    exported, _, warning = nodes.do("export", "app/", token=web).rpartition("\n")
+    assert "the export leaves out the state" in warning
     a, b = map(json.loads, exported.splitlines())
     assert (a, b["ttl"] > TTL_S / 2) == ({"key": "app/a", "value": "1"}, True)
     assert "lacks 'read'" in nodes.do("export", token=web, status=1)
