@@ -68,7 +68,8 @@ def txn(name: str) -> Build:
 def get_many(d: Draw) -> tuple[str, Any]:
     """The client's own request, with the key in question among permitted ones."""
     keys = d.rng.sample([*OWN, d.key()], len(OWN) + 1)
-    return "/txn", json.loads(commands.get_many([key.encode() for key in keys]).body)
+    read = commands.get_many([key.encode() for key in keys], "linearizable")
+    return read.path, json.loads(read.body)
 
 
 def etcd_range(d: Draw) -> dict[str, Any]:
