@@ -17,6 +17,7 @@ nav:
       - Start:
           - install.md
           - quickstart.md
+          - concepts.md
           - tutorial.md
           - Examples: examples/index.md
       - guarantees.md
@@ -59,6 +60,7 @@ nav:
       - etcd port: reference/etcd.md
       - Errors: reference/errors.md
       - Metrics: reference/metrics.md
+      - Edge cases: reference/edge-cases.md
       - Changelog: changelog.md
       - Security policy: policy.md
   - Internals:

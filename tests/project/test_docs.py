@@ -20,6 +20,7 @@ RUNNABLE = [
         DOCS / f"{name}.md"
         for name in (
             "frameworks",
+            "guarantees",
             "http",
             "leases",
             "locks",
