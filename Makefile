@@ -155,7 +155,7 @@ life: $(BUILT_TESTS) $(INSTALLED) ## test failover, sick nodes and membership ch
 	$(RUN) -m tests.life.closing
 	$(RUN) -m tests.life.sick
 
-soak: $(BUILT_TESTS) $(INSTALLED) ## check that memory, disk and descriptors level off, in two hours: MINUTES=
+soak: $(BUILT_TESTS) $(INSTALLED) ## check that memory, disk and descriptors level off, in an hour: MINUTES=
 	$(RUN) -m tests.life.soak $(if $(MINUTES),--minutes $(MINUTES))
 
 sim: $(BUILT_TESTS) $(INSTALLED) ## run the cluster simulator: SEEDS= FROM= WORKERS= MINUTES= SEED= TRACE=1

@@ -1,8 +1,11 @@
 """Keeps three nodes behind Nginx and a shared store busy, and checks that their usage levels off.
 
-    python -m tests.life.soak [--minutes 120]
+    python -m tests.life.soak [--minutes 60]
 
 Callers write values of changing sizes, contend for a lock, watch and reconnect. No call may fail.
+Meanwhile the data grows by 400 MiB again and again, which is then deleted or expires. Each time,
+the nodes must return memory and disk space. Usage is sampled in between, while the data is small.
+
 The peaks of memory, disk space and descriptors in the last third of the run must be those of the
 second third. The first third is for logs and histories to fill, which takes several minutes.
 """
@@ -17,18 +20,23 @@ import time
 from collections import defaultdict
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 import dengine
 from tests.life.memory import memory_bytes
 from tests.shared.processes import node_pid
-from tests.support.cluster import Cluster
+from tests.support.cluster import Cluster, eventually
 from tests.support.proxies import proxy_process
 from tests.support.results import print_result
 
 KEYS = 2000
 SIZES = (100, 3000, 40_000, 500, 12_000)  # the largest value of successive passes over the keys
 PAUSE_S, SAMPLE_S, WAIT_S = 0.002, 0.5, 30
+BULK_MIB = 400
+BULK_SIZES = (2048, 65_536, 512)  # the size of its values, in successive cycles
+SETTLE_S = 15  # for the last snapshots after a deletion
+SMALL_S = 60  # how long the data stays small in each cycle
 GROWTH = 1.05
 SLACK = {"memory MiB": 8, "disk MiB": 64, "descriptors": 8}  # 64 MiB are one segment of the log
 
@@ -90,16 +98,51 @@ def growing(peaks):
     ]
 
 
-def sample(users, callers, seconds):
-    """Return the peaks of each third of the time. Stop if a caller fails."""
-    peaks, began = defaultdict(lambda: [0, 0, 0]), time.monotonic()
+def grow_and_shrink(db, nodes, cycle):
+    """Add the bulk and remove it. Each node must return half of its size, in memory and on disk."""
+    size = BULK_SIZES[cycle % len(BULK_SIZES)]
+    per_batch = (256 << 10) // size
+    batches = [[f"bulk/{b}/{n}" for n in range(per_batch)] for b in range(4 * BULK_MIB)]
+    for keys in batches:
+        db.update({key: os.urandom(size) for key in keys})
+    assert db.count("bulk/") == len(batches) * per_batch
+    large = [usage(*node) for node in nodes]
+
+    if cycle % 2:
+        for keys in batches:
+            db.txn(then=[{"touch": {"key": key, "ttl": 1}} for key in keys])
+    else:
+        db.delete_range("bulk/")
+    eventually("the bulk is gone", lambda: db.count("bulk/", limit=1) == 0, WAIT_S)
+    for node, before in zip(nodes, large, strict=True):
+        eventually(f"{node} has shrunk from {before}", partial(has_shrunk, node, before), WAIT_S)
+
+
+def has_shrunk(node, before):
+    now = usage(*node)
+    return all(now[kind] < before[kind] - BULK_MIB / 2 for kind in ("memory MiB", "disk MiB"))
+
+
+def sample(users, callers, seconds, resize):
+    """Return the peaks of each third of the time, and the number of calls of `resize`.
+
+    Stop if a caller fails.
+    """
+    peaks = defaultdict(lambda: [0, 0, 0])
+    began = small_since = time.monotonic()
+    cycles = 0
     while (third := int(3 * (time.monotonic() - began) / seconds)) < 3:
         for name, user in users.items():
             for kind, value in usage(*user).items():
                 peaks[name, kind][third] = max(peaks[name, kind][third], value)
         for failed in wait(callers, SAMPLE_S, FIRST_EXCEPTION).done:
             failed.result()
-    return peaks
+        if time.monotonic() - small_since > SMALL_S:
+            resize(cycles)
+            cycles += 1
+            time.sleep(SETTLE_S)
+            small_since = time.monotonic()
+    return peaks, cycles
 
 
 def campaign(root, seconds):
@@ -126,9 +169,14 @@ def campaign(root, seconds):
             "nginx": (workers, None),
             "callers": ([os.getpid()], None),
         }
-        peaks = sample(users, [*itertools.chain(*running.values())], seconds)
+
+        def resize(cycle):
+            grow_and_shrink(stores["cluster"], [users[f"node {node.id}"] for node in nodes], cycle)
+            grow_and_shrink(stores["shared"], [users["helper"]], cycle)
+
+        peaks, cycles = sample(users, [*itertools.chain(*running.values())], seconds, resize)
         stop.set()
-        result = {"minutes": seconds / 60}
+        result = {"minutes": seconds / 60, "cycles": cycles}
         for name, db in stores.items():
             writes, free, watches, *locks = (caller.result() for caller in running[name])
             assert int(db["count"]) == sum(locks), "two callers held the lock"
@@ -141,7 +189,7 @@ def campaign(root, seconds):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--minutes", type=float, default=120)
+    parser.add_argument("--minutes", type=float, default=60)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-soak-") as root:
         found = campaign(Path(root), 60 * options.minutes)
