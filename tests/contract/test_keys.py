@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dengine import errors
+from tests.contract.blocking import Blocking
 from tests.model import Generator, Model, perform
 from tests.support.cluster import eventually
 
@@ -199,3 +200,22 @@ def test_transaction_reads_the_keys_of_a_range_only_once(db):
     db.transact(copy)
     assert seen == [(b"old", b"old"), (b"new", b"new")]
     assert db.get("to") == b"new"
+
+
+def test_which_writes_keep_a_ttl(db):
+    """Check the table of write methods in docs/python.md."""
+
+    def keeps_ttl(write):
+        db.put("n", "1", ttl=600)
+        write()
+        return db.item("n").remaining is not None
+
+    assert keeps_ttl(lambda: db.add("n"))
+    assert keeps_ttl(lambda: db.setdefault("n", "2"))
+    assert not keeps_ttl(lambda: db.put("n", "2"))
+    assert not keeps_ttl(lambda: db.update(n="2", m="3"))
+    assert not keeps_ttl(lambda: db.txn(then=[{"put": {"key": "n", "value": "2"}}]))
+    view = db.typed("", int)
+    if isinstance(db, Blocking):
+        view = Blocking(view, db._loop)
+    assert not keeps_ttl(lambda: view.modify("n", abs))
