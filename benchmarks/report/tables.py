@@ -80,7 +80,7 @@ def markdown(run: Run) -> dict[str, str]:
 
 def headlines(run: Run) -> str:
     """Return the README's table, with each figure beside the fastest peer for the same job."""
-    table = [["Use", "Read", "Fastest peer", "Write with fsync", "Fastest peer"], ["---"] * 5]
+    table = [["Use", "Read", "Best rival", "Write with fsync", "Best rival"], ["---"] * 5]
     for use, section, *labels in USES:
         table.append([use])
         for row in run.best_rows(section.figures[label] for label in labels):
