@@ -184,6 +184,7 @@ class AsyncRenewer(AsyncRenewerRequests[AsyncLease]):
 
     async def _run(self) -> None:
         try:
+            await asyncio.sleep(0)  # an eager task starts before the first lease is added
             while (wait := self.renewals.wait()) is not None:
                 self._changed.clear()
                 self._wakes_at = now() + min(wait, RECHECK_S)

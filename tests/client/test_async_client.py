@@ -5,6 +5,7 @@ Most of test_client.py runs with it too. test_async_cluster.py tests it against 
 
 import asyncio
 import select
+import sys
 import threading
 import time
 
@@ -268,3 +269,15 @@ def test_an_outage_does_not_limit_later_batches(peer: Peer) -> None:
             assert len(batch) == 1
 
     run(main())
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="this Python has no eager tasks")
+def test_lease_is_renewed_with_eager_tasks(url: str) -> None:
+    async def main() -> None:
+        asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
+        async with AsyncClient(url) as client, client.lease(3) as lease:
+            granted = lease._sent
+            await until("the lease is renewed", lambda: lease._sent > granted)
+
+    asyncio.run(main())
