@@ -23,6 +23,7 @@ def prefer_mixins(subclass: type, client: type) -> None:
     position = subclass.__mro__.index(client)
     own = dict_operations(subclass.__mro__[:position])
     mixins = [base for base in subclass.__mro__[position:] if base not in client.__mro__]
+    mixins = [base for base in mixins if not vars(base).get("_is_protocol")]  # it has only stubs
     mixed_in = {
         name: member for name, member in dict_operations(mixins).items() if hasattr(client, name)
     }

@@ -2,6 +2,7 @@
 
 import pickle
 from collections.abc import MutableMapping
+from typing import Protocol
 
 import pytest
 
@@ -96,3 +97,24 @@ def test_mixin_of_an_async_client(url, client):
             assert await observing.pop("ada") == b"another key"
 
     run(main())
+
+
+def test_stubs_of_a_protocol_do_not_replace_the_operations(url, client):
+    class Storage(Protocol):
+        def __setitem__(self, key, value): ...
+        def pop(self, key): ...
+
+    class Remote(Client, Storage):
+        pass
+
+    with Remote(url) as remote:
+        remote["ada"] = "1"
+        assert remote.pop("ada") == b"1"
+
+
+def test_lock_keeps_the_version_attribute_of_a_subclass(url):
+    class Versioned(Client):
+        _version = "v2"
+
+    with Versioned(url) as versioned, versioned.lock("versioned"):
+        assert versioned._version == "v2"

@@ -42,8 +42,8 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
     """The primitives of AsyncClient, which supplies the ways to send a request and wait for it."""
 
     _writes: Writes = txn.HttpWrites
-    _version = 0  # the cached cluster version
-    _version_expires = float("-inf")
+    _known_level = 0  # the cached cluster version
+    _level_expires = float("-inf")
 
     @abstractmethod
     def _request(self, request: Request[T], timeout: float | None) -> Awaitable[T]:
@@ -221,7 +221,7 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
         try:
             return await self._request_for_lease(leases.join_lock(key, value, ttl, header), timeout)
         except errors.RequestError:
-            self._version = 0  # the cluster may have been restored, or a proxy may refuse it
+            self._known_level = 0  # the cluster may have been restored, or a proxy may refuse it
             raise
         except BaseException as error:
             if not isinstance(error, errors.NotProposedError):
@@ -230,18 +230,18 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
 
     async def _cluster_version(self, timeout: float | None) -> int:
         """Return the cached cluster version, before a write. Raises NotProposedError."""
-        if monotonic() >= self._version_expires:
+        if monotonic() >= self._level_expires:
             try:
                 limits = await self._request_for_lease(LIMITS, timeout)
-                self._version = limits.level
+                self._known_level = limits.level
             except errors.RequestError:  # an older node without /limits
-                self._version = 0
+                self._known_level = 0
             except errors.NotProposedError:
                 raise
             except errors.UnavailableError as error:
                 raise errors.NotProposedError(f"nothing was changed, because {error}") from None
-            self._version_expires = monotonic() + VERSION_CACHE_S
-        return self._version
+            self._level_expires = monotonic() + VERSION_CACHE_S
+        return self._known_level
 
     def _lock_entry(self, key: bytes, timeout: float) -> Awaitable[Entry | None]:
         return self._drive(kv.entry(key, "linearizable"), timeout)
