@@ -65,7 +65,8 @@ class GetGroups:
 
     async def read(self, key: bytes, consistency: Consistency | None, attempt: Attempt) -> Result:
         """Read the key as part of a group, if a linearizable read is what the caller would get."""
-        if (now := monotonic()) >= self.settings_expire:
+        # Asking for the settings could move the client, which an eventual read must not do.
+        if consistency != "eventual" and (now := monotonic()) >= self.settings_expire:
             self.settings_expire = now + SETTINGS_CACHE_S
             self.settings = await attempt(LIMITS) or self.settings
             return UNREAD

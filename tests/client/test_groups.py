@@ -102,6 +102,16 @@ def test_gets_that_go_alone(node, monkeypatch):
     run(main())
 
 
+def test_eventual_gets_send_nothing_that_could_move_the_client(node):
+    async def main():
+        async with Recording(f"127.0.0.1:{node.http}") as client:
+            for _ in range(2):
+                await client.read(consistency="eventual")
+            assert all(path.endswith("=eventual") for path in client.paths)
+
+    run(main())
+
+
 def test_large_value_ends_grouping_for_a_while(node):
     async def main():
         async with busy_client(node.http) as client:
