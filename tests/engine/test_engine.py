@@ -16,7 +16,7 @@ import pytest
 
 from dengine import Engine, Leadership
 from dengine._core.calls import engine as task
-from dengine._model.types import Entry
+from dengine._model.types import PAGE_ITEMS, Entry
 from dengine.engine._engine import CHANGES
 from dengine.errors import (
     ClosedError,
@@ -420,5 +420,20 @@ def test_slow_leadership_listener_has_a_bounded_queue(tmp_path: Path) -> None:
             assert not e._listeners[0]._changes
             await listener.aclose()  # type: ignore[attr-defined]
             assert not e._listeners
+
+    run(main())
+
+
+def test_range_of_a_transaction_yields_between_pages(tmp_path: Path) -> None:
+    async def read(t: Any) -> None:
+        other = asyncio.Event()
+        asyncio.get_running_loop().call_soon(other.set)
+        assert len(await t.items()) == PAGE_ITEMS + 1
+        assert other.is_set()
+
+    async def main() -> None:
+        async with Engine.open(tmp_path / "n") as engine:
+            await engine.update({str(i): "" for i in range(PAGE_ITEMS + 1)})
+            await engine.transact(read)
 
     run(main())
