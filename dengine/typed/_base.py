@@ -189,8 +189,10 @@ class Converted(RangeIterator[T], Generic[Row, T]):
     """A range of keys or pairs, converted and without the rows that `skip` accepts.
 
     That of a shared store can be pickled, so the names of its fields must not change. Pickles from
-    before 0.7 lack `_snapshot` and `_parts`, which only SizedRange reads.
+    before 0.7 lack `_snapshot` and `_parts`.
     """
+
+    _snapshot: Iterable[Row] | None = None  # the rows of a Store, which can be read again
 
     def __init__(
         self,
@@ -210,7 +212,7 @@ class Converted(RangeIterator[T], Generic[Row, T]):
         if short is not None:
             rows = run_blocking(fill_up(rows, read, short))
 
-        self._snapshot = rows
+        self._snapshot = rows if isinstance(source, SetView) else None
         self._rest = self._select(rows)
 
         # Rows that are taken from `_rest` in advance: the first for `bool`, and all for `in`.
@@ -249,7 +251,12 @@ class Converted(RangeIterator[T], Generic[Row, T]):
         """Return the rows of the whole range, also those that iteration has already passed."""
         if self._whole is None:
             is_at_first_row = length_hint(self._unread) == 1  # the one that `__init__` read ahead
-            if is_at_first_row or self._is_empty:
+            if self._snapshot is not None:
+                # A scan of its own takes no row from a thread that iterates meanwhile.
+                self._whole = list(self._select(members(self._snapshot)))
+                # Unless iteration has reached `_rest`, it need not read these rows again.
+                self._parts[-1] = islice(self._whole, 1, None)
+            elif is_at_first_row or self._is_empty:
                 self._whole = self._read_ahead()
             else:
                 read, limit, _ = self._arguments
@@ -270,6 +277,8 @@ class Converted(RangeIterator[T], Generic[Row, T]):
         self._source.close()
         self._snapshot = ()
         self._ahead.clear()
+        if self._whole is not None:
+            self._whole.clear()
         self._whole = []
         deque(self._rest, 0)  # discards the rows of `fill_up`
 
@@ -305,24 +314,25 @@ class ConvertedItems(Converted[Pair, tuple[str, T]]):
 
 
 class SizedRange(Converted[Row, T]):
-    """A range of a Store. `len` and `in` cover all of it, at the revision of the iterator."""
+    """A range of a Store until iteration begins, when it changes to its class in UNSIZED.
+
+    No length would be right after that: `fmean` expects the remaining rows, and Jinja all of them.
+    Nor may `__len__` raise, since `Pool.map` and pandas only check that it exists.
+    """
 
     def __len__(self) -> int:
         return len(self._all_rows())
 
-    def _all_rows(self) -> list[Row]:
-        if self._whole is None:
-            # This is a scan of its own, so it takes no row from a thread that iterates meanwhile.
-            self._whole = list(self._select(members(self._snapshot)))
-            # `list` asks for the length first. Unless iteration has reached `_rest`, it takes these
-            # rows instead of reading them again.
-            self._parts[-1] = islice(self._whole, 1, None)
-        return self._whole
+    def __iter__(self) -> Iterator[T]:
+        kind = type(self)  # another thread may have changed it
+        self.__class__ = UNSIZED.get(kind, kind)
+        return self._iterator
 
-    def close(self) -> None:
-        if self._whole is not None:
-            self._whole.clear()
-        super().close()
+    def __next__(self) -> T:
+        return next(iter(self))
+
+    def __reversed__(self) -> Iterator[T]:  # Django's templates expect it of all that has `len`
+        return reversed(list(self))
 
 
 class SizedKeys(SizedRange[bytes, str], ConvertedKeys, DictSet):
@@ -337,6 +347,13 @@ class SizedItems(SizedRange[Pair, tuple[str, T]], ConvertedItems[T], DictSet):
 
     def _members(self) -> ItemsView[str, T]:
         return dict(map(self._convert, self._all_rows())).items()
+
+
+UNSIZED: dict[type, type] = {
+    SizedRange: Converted,
+    SizedKeys: ConvertedKeys,
+    SizedItems: ConvertedItems,
+}
 
 
 class AsyncTypedBase(View[T]):

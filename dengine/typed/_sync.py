@@ -44,7 +44,7 @@ class Typed(TypedBase[T]):
     changing it, or use `modify`. Writing a value of the wrong type raises ArgumentError, and
     reading one raises DecodeError. Ranges and watches skip the keys of locks. A blocking view is
     also a MutableMapping. With a Store, its ranges have `len`, and its keys and items have set
-    operators. Both load the range.
+    operators, until iteration begins. Both load the range.
     """
 
     @overload

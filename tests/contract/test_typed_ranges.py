@@ -6,8 +6,11 @@ import sys
 from collections.abc import Set, Sized
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from multiprocessing.pool import ThreadPool
+from statistics import fmean
 
 import pytest
+from jinja2 import Template
 
 from dengine import errors
 from dengine.typed import _base
@@ -54,13 +57,39 @@ def test_len_leaves_out_locks_and_keeps_its_revision(db, part, limit):
     with db.lock("n/0000"):
         unread, begun, closed = (getattr(view, part)(limit=limit) for _ in range(3))
     view.clear()
-    assert (len(unread), list(unread), len(unread)) == (len(expected), expected, len(expected))
+    assert (len(unread), list(unread)) == (len(expected), expected)
     assert [next(begun), next(begun)] == expected[:2]
-    assert (len(begun), list(begun)) == (len(expected), expected[2:])
+    assert list(begun) == expected[2:]
     assert expected[0] in begun
     assert len(closed) == len(expected)
     closed.close()
     assert (len(closed), list(closed)) == (0, [])
+
+
+@on_stores
+@each_part
+@pytest.mark.parametrize("taken", [0, 1, 3, 4])
+def test_callers_that_look_for_len_get_the_remaining_rows(db, part, taken):
+    def rest():
+        found = getattr(view, part)()
+        for _ in range(taken):
+            next(found, None)
+        return found
+
+    view = view_of(db, FEW)
+    expected = list(getattr(FEW, part)())[taken:]
+    template = Template("{% for row in rows %}{{ loop.revindex }}{% endfor %}")
+    assert isinstance(rest(), Sized) == (taken == 0)
+    assert template.render(rows=rest()) == template.render(rows=expected)
+    with ThreadPool(1) as pool:
+        assert pool.map_async(lambda row: row, rest()).get(20) == expected
+    if part == "values" and expected:
+        assert fmean(rest()) == fmean(expected)
+
+
+@on_stores
+def test_range_with_len_can_be_reversed(db):
+    assert list(reversed(view_of(db, FEW).items())) == list(reversed(FEW.items()))
 
 
 @on_stores
@@ -80,6 +109,7 @@ def test_list_reads_the_range_once_and_bool_only_its_first_row(db, taken, monkey
     monkeypatch.setattr(_base, "is_lock_row", rows.append)
     items = view_of(db, MANY).items()
     assert (bool(items), len(rows)) == (True, 1)
+    assert len(items) == len(MANY)
     assert [next(items) for _ in range(taken)] + list(items) == list(MANY.items())
     assert (bool(items), len(rows)) == (True, 1 + len(MANY))
 
@@ -91,7 +121,6 @@ def test_set_operators_are_those_of_a_dict_and_consume_nothing(db, part):
     view = view_of(db, FEW)
     with db.lock("n/a"):
         found = read(view)
-    next(found)
     for values in ({}, {"a": 1}, FEW, FEW | {"d": 4}, {"a": 5, "d": 4}):
         view.clear()
         other = read(view_of(db, values))
@@ -101,7 +130,7 @@ def test_set_operators_are_those_of_a_dict_and_consume_nothing(db, part):
         for apply in OPERATORS[:-1]:  # the methods of a set iterate over their argument
             assert apply(plain, found) == apply(plain, read(FEW))
         assert list(other) == list(read(values))
-    assert list(found) == list(read(FEW))[1:]
+    assert list(found) == list(read(FEW))
 
 
 @on_stores
@@ -112,21 +141,23 @@ def test_items_with_unhashable_values_can_be_compared(db):
 
 
 @on_stores
-def test_threads_may_count_while_others_iterate(db, request):
+def test_threads_may_search_while_others_iterate(db, request):
     items = view_of(db, MANY).items()
     request.addfinalizer(partial(sys.setswitchinterval, sys.getswitchinterval()))
     sys.setswitchinterval(1e-5)
     with ThreadPoolExecutor(4) as pool:
-        parts = pool.map(list, [iter(items), items, items])
-        assert len(items) == len(MANY)
+        parts = pool.map(list, [items, items, items])
+        assert ("2999", 2999) in items
         assert sorted(each for part in parts for each in part) == list(MANY.items())
 
 
 @pytest.mark.skipif(sys.version_info >= (3, 12), reason="pickling itertools is deprecated")
 @pytest.mark.parametrize("db", ["Store-shared"], indirect=True)
-def test_half_read_range_is_pickled_before_and_after_len(db):
+def test_range_is_pickled_before_and_after_len(db):
     keys = view_of(db, FEW).keys()
-    next(keys)
     for _ in range(2):
         copy = pickle.loads(pickle.dumps(keys))
-        assert (len(copy), copy - {"b"}, list(copy)) == (len(keys), {"a", "c"}, ["b", "c"])
+        assert (len(copy), copy - {"b"}, list(copy)) == (len(keys), {"a", "c"}, [*FEW])
+    next(keys)
+    copy = pickle.loads(pickle.dumps(keys))
+    assert ("a" in copy, list(copy)) == (True, ["b", "c"])
