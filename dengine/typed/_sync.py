@@ -9,6 +9,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
 from dengine._model.arguments import MAX_KEYS, Duration, Fence, LeaseOrId, pairs_of
+from dengine._model.compat import overrides
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import public
 from dengine._recipes.blocking import run_blocking
@@ -280,7 +281,14 @@ class Typed(TypedBase[T]):
     def _write(self, pairs: list[tuple[str, bytes]], progress: Progress) -> None:
         """Write in one batch. If that is refused, find the limit or the bad pair by halving."""
         if len(pairs) == 1:
-            self._store.put(*pairs[0])
+            key, value = pairs[0]
+            try:
+                self._store.put(key, value)
+            except RequestError as error:  # a proxy refuses some keys in a path, but not in a batch
+                if type(error) is not RequestError or overrides(self._store, "put"):
+                    raise
+                with self._store.batch() as batch:
+                    batch[key] = value
             progress.count += 1
         elif pairs:
             with suppress(RequestError, UnicodeError):

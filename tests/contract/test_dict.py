@@ -94,6 +94,13 @@ def test_popitem_of_keys_that_a_proxy_refuses_in_a_path(blocking):
     assert [blocking.popitem() for _ in data] == [*data.items()]
 
 
+def test_typed_update_of_keys_that_a_proxy_refuses_in_a_path(blocking):
+    view = blocking.typed("n/", int)
+    view.update({"a\0": 1})
+    view.update(iter([("../../../b", 2)]))
+    assert dict(view.items()) == {"a\0": 1, "../../../b": 2}
+
+
 def test_operators(blocking):
     db = blocking
     db["b"], db["a"] = "", "1"
