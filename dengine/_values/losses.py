@@ -149,7 +149,8 @@ class Comparison:
             is_converted = is_conversion(part)
             if is_strict and is_unproved(part, is_converted):
                 raise changed(part)
-            if not is_converted or is_record(written):
+            is_equal = not is_comparable(part) and are_equal([written], [part.read])  # array of one
+            if not is_equal and (not is_converted or is_record(written)):
                 self.refuse_omitted(lineage)
             if is_converted:
                 continue
@@ -207,10 +208,8 @@ class Comparison:
         validated_parts = [each for each in lineage if is_validated(each)]
         if not validated_parts:  # the only other cause is `__post_init__`
             return is_certain
-        if is_other_member(part):
-            return True
         is_missing = part.read is MISSING
-        if is_missing and is_table(lineage[-2].read.__class__):
+        if is_other_member(part) or (is_missing and is_table(lineage[-2].read.__class__)):
             return True
 
         is_accepted = False  # by any validator

@@ -241,3 +241,17 @@ def test_a_dict_in_the_place_of_a_model_loses_nothing_either(store, codec, hint,
     view = store.typed("v/", create_model("Holder", field=(hint, ...)), codec=codec)
     with pytest.raises(errors.ArgumentError, match=r"\$\.field"):
         view["k"] = {"field": value}
+
+
+def test_excluded_array_of_one_element_is_refused_only_if_it_differs(tmp_path):
+    class Layer(BaseModel):
+        bias: Annotated[numpy.ndarray, pydantic.PlainValidator(numpy.array)] = Field(
+            default_factory=lambda: numpy.zeros(1), exclude=True
+        )
+
+    with dengine.open(tmp_path / "s", strategy="MemFirst") as store:
+        view = store.typed("v/", Layer)
+        view["a"] = Layer()
+        with pytest.raises(errors.ArgumentError, match="omits"):
+            view["a"] = Layer(bias=[1])
+        assert view["a"].bias.tolist() == [0]
