@@ -237,3 +237,19 @@ def test_ttl_is_paused_while_the_store_is_closed_unless_it_counts_downtime(tmp_p
     with dengine.open(tmp_path) as store:
         eventually("the time runs again", lambda: "short" not in store, 10)
         assert "long" in store
+
+
+@pytest.mark.long
+def test_a_renewal_in_the_step_that_starts_the_clock_expires_nothing(tmp_path):
+    """It takes a step within a millisecond of the start, so there are several attempts."""
+
+    async def write_and_renew():
+        async with dengine.Engine.open(tmp_path, loop="current", strategy="MemFirst") as engine:
+            await asyncio.gather(engine.put("other", "v", ttl=HOUR_S), engine._renew([lease], 60))
+
+    with dengine.open(tmp_path, count_downtime=False) as store:
+        store.put("k", "v", ttl=24 * HOUR_S)
+        lease = store._grant(HOUR_S, None)
+    for _ in range(30):
+        asyncio.run(write_and_renew())
+    assert remaining(tmp_path) == 24

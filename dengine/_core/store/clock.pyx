@@ -8,7 +8,7 @@ cdef class Clock:
         self.now_ms = max(self.now_ms, ms)
 
     cdef uint64_t stamp(self, uint64_t now_us) noexcept:
-        cdef uint64_t ms = self.since_ms + (now_us - self.since_us) // 1000
+        cdef uint64_t ms = counted_ms(self, now_us)
         if self.since_us == 0:
             self.ticked_us = self.event_us = now_us
         if self.since_us == 0 or ms < self.now_ms:      # an earlier leader stamped a later time
@@ -40,7 +40,7 @@ cdef class Clock:
 
     cdef uint64_t estimate_ms(self, uint64_t now_us, uint64_t deadline_ms) noexcept:
         if self.since_us:
-            return max(self.now_ms, self.since_ms + (now_us - self.since_us) // 1000)
+            return max(self.now_ms, counted_ms(self, now_us))
         if self.seen_ms != self.now_ms or self.seen_us == 0:
             return self.now_ms
         # If a tick is overdue, there is no leader, and the time stands still.
@@ -50,6 +50,11 @@ cdef class Clock:
     cdef void stop(self) noexcept:
         if not self.continuous:
             self.since_us = 0
+
+
+cdef inline uint64_t counted_ms(Clock clock, uint64_t now_us) noexcept:
+    """`now_us` may be the start of a step, and so earlier than a write that started the clock."""
+    return clock.since_ms + (max(now_us, clock.since_us) - clock.since_us) // 1000
 
 
 cdef uint64_t interval_us(uint64_t now_ms, uint64_t deadline_ms) noexcept:
