@@ -253,3 +253,10 @@ def test_a_renewal_in_the_step_that_starts_the_clock_expires_nothing(tmp_path):
     for _ in range(30):
         asyncio.run(write_and_renew())
     assert remaining(tmp_path) == 24
+
+
+def test_the_remaining_time_of_a_key_is_a_valid_ttl(tmp_path):
+    with dengine.open(tmp_path, strategy="MemFirst") as store:
+        store.put("k", "v", ttl=0.01)
+        while item := store.item("k"):
+            assert item.remaining >= 0.001

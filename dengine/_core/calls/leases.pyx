@@ -64,11 +64,11 @@ cdef list leases_of(Core core, uint64_t above, uint64_t limit):
 
 
 cdef object remaining_ms(Core core, const Item *lease):
-    """Return the remaining TTL (0: expires at the next tick), or None if `lease` is NULL."""
+    """Return the remaining TTL (at least 1, so that a put accepts it), or None if `lease` is NULL."""
     if lease == NULL:
         return None
     cdef uint64_t now_ms = core.time_ms()
-    return max(deadline_of(lease), now_ms) - now_ms
+    return max(deadline_of(lease), now_ms + 1) - now_ms
 
 
 cdef list ended_leases(ReplicatedState state, bytes ids):
