@@ -260,3 +260,11 @@ def test_the_remaining_time_of_a_key_is_a_valid_ttl(tmp_path):
         store.put("k", "v", ttl=0.01)
         while item := store.item("k"):
             assert item.remaining >= 0.001
+
+
+@pytest.mark.long
+def test_an_idle_store_closes_after_its_directory_was_deleted(tmp_path):
+    with dengine.open(tmp_path / "store") as store:
+        store.put("k", "v", ttl=HOUR_S)
+        eventually("closing needs a tick", lambda: store.item("k").remaining < HOUR_S - 1.5, 10)
+        shutil.rmtree(tmp_path / "store")

@@ -9,7 +9,7 @@ from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.quorum cimport stays_voter
 from dengine._core.raft.raft cimport Raft
 
-from dengine.errors import ClosedError, InvariantError, RequestError, UnavailableError
+from dengine.errors import ClosedError, InvariantError, RequestError, StorageError, UnavailableError
 
 cdef extern from "Python.h":
     unsigned long PyThread_get_thread_ident()
@@ -84,8 +84,12 @@ def close(Driver driver not None):
     driver.stop(ClosedError("the node was closed; open it again to continue"))
     try:
         if not broken:
-            driver.requests.tick_before_closing(core.io.now_us(core.io.ctx))
             flush_log(driver)
+            try:
+                driver.requests.tick_before_closing(core.io.now_us(core.io.ctx))
+                flush_log(driver)
+            except StorageError:                # no write is lost; the directory may be deleted
+                return
             core.flusher.stop()
             if core.log.synced == core.log.last and not core.log.sync_state.failed:
                 core.meta.end(driver.durable_commit())
