@@ -194,6 +194,12 @@ def test_valid_token_is_not_rejected_without_a_leader(secured: SecuredCluster) -
         )
         unknown = new_token("unknown")
         assert status_of(port, "GET", unknown) == 503
+        with Client(f"http://{HOST}:{port}", token=token) as client:
+            assert client.get_many(["missing"], consistency="eventual") == [None]
+        # Not 403 or 400, which would mean that the old token records had been used.
+        for body in b'{"otherwise":[{"txn":{"then":[{"delete":{"key":"k"}}]}}]}', b"{", b"[]":
+            headers = {"Authorization": f"Bearer {token}"}
+            assert request(port, "POST", "/txn?consistency=eventual", body, headers).status == 503
     finally:
         secured.cluster.start(2, 3)
         secured.cluster.wait_leader()

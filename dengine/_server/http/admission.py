@@ -28,6 +28,7 @@ from dengine._server.http.handler import (
     problem_response,
 )
 from dengine._server.http.respond import respond
+from dengine._server.http.txn import is_eventual_txn
 from dengine.errors import AccessError, Error
 
 if TYPE_CHECKING:
@@ -83,7 +84,10 @@ class Admission:
         """Wrap the handler with its route's rule. For `stale`, see `identify`."""
 
         async def admit(request: Request) -> Response | Problem:
-            caller = await self.identify(request, stale=stale or self.is_stale_read(request))
+            may_be_stale = stale or self.is_stale_read(request)
+            if not (may_be_stale or self.guard.is_current) and request.caller.name:
+                may_be_stale = await is_eventual_txn(request)
+            caller = await self.identify(request, stale=may_be_stale)
             if caller is None:
                 return no_leader(request)
             if not caller.name:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import TYPE_CHECKING
 from urllib.parse import parse_qs
 
@@ -33,6 +34,7 @@ from dengine._server.http.handler import (
     check_json_size,
     error_response,
     idempotency_key,
+    offload,
     problem_response,
 )
 from dengine._server.http.ranges import number, text_of
@@ -152,6 +154,15 @@ def parse_query(query: str) -> Consistency:
         )
     given = parameters.get("consistency")
     return next((name for name in CONSISTENCIES if given == [name]), "linearizable")
+
+
+async def is_eventual_txn(request: Request) -> bool:
+    """Return whether the request is a transaction that only reads, with eventual consistency."""
+    if request.path == "/txn" and request.query == "consistency=eventual":
+        with suppress(Error, ValueError, RecursionError):
+            check_json_size(body := without_bom(request.body))
+            return is_read_only(await offload(len(body), lambda: build_txn(*read_txn(body))))
+    return False
 
 
 def check_conditions(request: Request, instead: str) -> None:
