@@ -29,8 +29,8 @@ class Access(Enum):
     SOCKET_ONLY = auto()
     GET = auto()  # a closed store, which saves starting a helper; also accepts a read-only socket
     SCAN = auto()  # a closed store
-    PUT = auto()  # the open store, which accepts larger values than its socket
-    IMPORT = auto()  # the same, and it is created if need be
+    PUT = auto()  # the open store, which accepts larger values, unless a token is to be checked
+    IMPORT = auto()  # the open store, which is created if need be
 
 
 directory_option = click.option(
@@ -103,10 +103,11 @@ def with_directory(command: Callable[..., None], access: Access) -> Callable[...
         with attached(directory, "endpoint", may_create=access is Access.IMPORT) as store:
             if store._attachment.read_only and access is not Access.GET:
                 raise store._attachment.read_only_error()
-            if access in (Access.PUT, Access.IMPORT):
+            has_token = os.environ.get(TOKEN) or os.environ.get(TOKEN_FILE)
+            if access is Access.IMPORT or (access is Access.PUT and not has_token):
                 return command(endpoint=store, **arguments)
             token = os.path.join(directory, ADMIN_TOKEN_FILE)
-            if os.path.exists(token) and not (os.environ.get(TOKEN) or os.environ.get(TOKEN_FILE)):
+            if os.path.exists(token) and not has_token:
                 os.environ[TOKEN_FILE] = token
             threading.Thread(target=keep_running, args=(store,), daemon=True).start()
             socket = os.path.join(os.path.abspath(directory), SOCKET_FILE)

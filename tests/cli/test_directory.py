@@ -15,6 +15,7 @@ from dengine import config
 from dengine._core.node import control
 from dengine._fsck.scan import lock_holder
 from dengine._node.datadir import random_id, setup_of
+from dengine._security.tokens import new_token
 from dengine.cli.directory import writable
 from tests.cli.invoke import dengine
 from tests.support.cluster import Cluster
@@ -71,6 +72,17 @@ def test_put_takes_the_largest_value_of_a_store(directory):
     command = [sys.executable, "-m", "dengine", "put", "large", "-", "--dir", directory]
     subprocess.run(command, input=value, check=True)
     assert dengine("get", "large", "--dir", directory).stdout_bytes == value
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("directory", ["served"], indirect=True)
+def test_put_uses_a_given_token(directory, tmp_path):
+    token = new_token("revoked")
+    (tmp_path / "token").write_text(token)
+    put = "put", "a", "new", "--dir", directory
+    assert "wrong secret" in dengine(*put, env={"DENGINE_ACCESS_TOKEN": token}, status=1).stderr
+    assert "wrong secret" in dengine(*put, "--token-file", tmp_path / "token", status=1).stderr
+    dengine(*put, "--token-file", directory / "admin.token", status=0)
 
 
 @pytest.mark.long
