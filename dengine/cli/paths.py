@@ -38,12 +38,14 @@ def require_data_directory(directory: str) -> None:
 
 
 def is_vacant(directory: str) -> bool:
-    """Return whether the directory is empty, or only the last part of its path is missing."""
+    """Return whether the directory is empty or missing. Raise StorageError if it has no parent."""
     if not directory or is_denied(directory):  # "" is usually an unset shell variable
         return False
     if os.path.lexists(directory):
         return not diagnose_path(directory) and not os.listdir(directory)
-    return os.path.isdir(Path(directory).parent)
+    if not os.path.isdir(parent := Path(directory).parent):
+        raise StorageError(f"{parent}: no such directory; create it first, or correct --dir")
+    return True
 
 
 def is_node(directory: str) -> bool:

@@ -164,6 +164,7 @@ def test_import_creates_no_store_by_mistake(
     before = {*tmp_path.rglob("*")}
     for path in "", ".", "typo/new", "link", "node", "node/log", file, file / "new":
         dengine("import", file, "--dir", path, status=1)
+    assert "typo: no such directory; create" in dengine("import", file, "--dir", "typo/new").stderr
     dengine("import", "typo.jsonl", "--dir", "new", status=2)
     dengine("import", file, "--dir", "new", "--endpoint", closed, status=2)
     assert {*tmp_path.rglob("*")} == before
