@@ -426,3 +426,7 @@ def test_join_gives_each_node_of_a_shared_file_role_4():
         c = config.loads(FILE + "join = true", "node.toml", {"cluster.node_id": node})
         assert [m.role for m in checked(c).cluster.initial_cluster] == roles
     assert config.single("db", overrides={"cluster.join": True}).cluster.me.role == 4
+
+
+def test_error_of_load_is_available_beside_it() -> None:
+    assert config.ConfigError is ConfigError
