@@ -243,7 +243,7 @@ OUTCOMES: dict[str, OutcomeSpec] = {
         413,
         "transaction_too_large",
         "the transaction would change more than 10,000 keys, read more than 100,000, or return more"
-        " than 33 MiB (16 MiB below cluster level 3)",
+        " than 33 MiB (16 MiB below cluster version 3)",
         "split it, or set a limit on its ranges",
         error=TooLargeError,
         status="TOO_MUCH",

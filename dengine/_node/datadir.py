@@ -604,6 +604,6 @@ def upgrade_warning(driver: Driver) -> str:
     else:
         return ""
     return (
-        f"the data is at cluster level {version}, where {problem}; run `dengine "
-        "upgrade` once every node has this version"
+        f"the data is at cluster version {version}, where {problem}; run `dengine "
+        "upgrade` once every node runs this release"
     )

@@ -218,7 +218,7 @@ def problems(node: Report) -> Iterator[str]:
     for blocker in node.get("level_kept_by", ()):
         why = blocker["why"]  # nodes send only this text
         if "version" in why:  # a node that is down already shows in the table
-            yield f"the cluster stays at level {node['level']}: node {blocker['id']} {why}"
+            yield f"the cluster version stays at {node['level']}: node {blocker['id']} {why}"
 
 
 def advice(nodes: list[Report]) -> Iterator[str]:

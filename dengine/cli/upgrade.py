@@ -28,13 +28,13 @@ def upgrade(directory: str | None, health: str, timeout: float) -> None:
     if directory is not None:
         with open_store(directory) as (_, store):
             upgrade_cluster(store)
-            click.echo(f"the store has level {cluster_version(store._driver)}")
+            click.echo(f"the store has cluster version {cluster_version(store._driver)}")
         return
     with open_response(f"{url_of(health)}/admin/upgrade", timeout, "POST") as response:
         reached = json.load(response)["level"]
     if reached < HIGHEST_VERSION:
         raise UnavailableError(
-            f"the cluster has level {reached}, not {HIGHEST_VERSION}, because the "
+            f"the cluster version is {reached}, not {HIGHEST_VERSION}, because the "
             "contacted node runs an older release; upgrade all nodes first"
         )
-    click.echo(f"the cluster has level {reached}")
+    click.echo(f"the cluster version is {reached}")

@@ -193,7 +193,7 @@ def operate(nodes: Secured) -> None:
         ("dengine", False)
     ] * 3
     assert "only its public status" in nodes.do("status", token="a.b")
-    assert "has level" in nodes.do("upgrade")
+    assert "cluster version" in nodes.do("upgrade")
     target = nodes.wait_leader() % 3 + 1
     assert nodes.do("transfer", "--to", target) == f"node {target} is now the leader"
     nodes.do("certificates", "--out", nodes.directory, "--client", "shop", "--days", 1)
@@ -220,7 +220,7 @@ def back_up(nodes: Secured) -> None:
     nodes.do("backup", leader, directory / "first", token=nightly)
     assert "lacks 'read'" in nodes.do("get", "app/a", token=nightly, status=1)
     nodes.do("restore", directory / "first", directory / "alone")
-    assert "has level" in nodes.do("upgrade", directory / "alone")
+    assert "cluster version" in nodes.do("upgrade", directory / "alone")
     nodes.do("backup", directory / "alone", directory / "second")
     nodes.do("restore", directory / "second", directory / "again")
     assert_intact(nodes, directory / "again")

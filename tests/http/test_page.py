@@ -140,7 +140,7 @@ def test_follower_names_the_leader() -> None:
             {"level": 1, "level_kept_by": [{"id": 3, "why": "runs an older version"}]},
             LEADER,
             "warn",
-            "stays at level 1: node 3 runs an older version.",
+            "version stays at 1: node 3 runs an older version.",
         ),
     ],
 )

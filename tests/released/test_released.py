@@ -150,7 +150,8 @@ def test_store_stays_at_cluster_version_2_until_upgraded(tmp_path: Path) -> None
     with pytest.raises(BatchFullError):
         batch_of_two_mib()
     done = versions.run(versions.THIS, "-m", "dengine", "upgrade", directory)
-    assert (done.returncode, done.stdout) == (0, f"the store has level {versions.LEVEL}\n"), done
+    expected = f"the store has cluster version {versions.LEVEL}\n"
+    assert (done.returncode, done.stdout) == (0, expected), done
     batch_of_two_mib()
 
 

@@ -174,7 +174,7 @@ cdef class Requests:
         waiter.min_version = MAX_VERSION if unlikely(c.op == UPGRADE) else min_version(&c, n)
         if unlikely(c.op == LOCK) and waiter.min_version > self.core.state.cluster_version:
             # Its callers have another way, so it must not end the chance of a rollback.
-            self.core.upgrade_error = "this operation requires level 5; run `dengine upgrade`"
+            self.core.upgrade_error = "this requires cluster version 5; run `dengine upgrade`"
             return NOT_UPGRADED
         return OK
 

@@ -187,7 +187,8 @@ def warnings_of(state: AdminStatus) -> Iterator[str]:
         # Unreachable nodes are reported above. The status tells the reasons apart only by text.
         if "version" in member["why"]:
             yield (
-                f"The cluster stays at level {state['level']}: node {member['id']} {member['why']}."
+                f"The cluster version stays at {state['level']}: "
+                f"node {member['id']} {member['why']}."
             )
 
 
