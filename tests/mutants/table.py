@@ -1978,6 +1978,13 @@ MUTANTS = {
         "Clients",
         ("tests/client/test_simulated.py::test_lookup_that_cannot_start_is_an_outage",),
     ),
+    1437: Mutant(
+        "the clock wraps around in the step that starts it",
+        "Time, leases and locks",
+        (
+            "tests/values/test_downtime.py::test_a_renewal_in_the_step_that_starts_the_clock_expires_nothing",
+        ),
+    ),
     1440: Mutant(
         "a scan does not check that the node still holds its pin",
         "Shared stores",

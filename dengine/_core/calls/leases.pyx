@@ -64,7 +64,7 @@ cdef list leases_of(Core core, uint64_t above, uint64_t limit):
 
 
 cdef object remaining_ms(Core core, const Item *lease):
-    """Return the remaining TTL (at least 1, so that a put accepts it), or None if `lease` is NULL."""
+    """Return the remaining TTL (at least 1, which a put accepts), or None if `lease` is NULL."""
     if lease == NULL:
         return None
     cdef uint64_t now_ms = core.time_ms()
