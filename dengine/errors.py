@@ -108,7 +108,7 @@ class AccessError(RequestError):
 class Refused(RequestError):
     """Raise this in a state machine command to reject it.
 
-    The caller of the command receives the exception, and nothing is changed.
+    The caller of the command receives it. Raise it before changing any state, as nothing is undone.
     """
 
 
@@ -142,7 +142,7 @@ class NoMemoryError(OverloadedError, MemoryError):
 class OutcomeUnknownError(UnavailableError):
     """The write was sent to a leader but not confirmed before its deadline.
 
-    It may be applied, now or later. Read the key before retrying.
+    It may be applied, now or later. Retry only a write that is safe to repeat.
     """
 
 

@@ -19,9 +19,9 @@ from dengine.errors import UnavailableError
 def upgrade(directory: str | None, health: str, timeout: float) -> None:
     """Finalize an upgrade by raising the cluster version.
 
-    This enables the features of the installed release. It also happens automatically when one of
-    them is first used. Afterwards, older releases can neither join the cluster nor open its data
-    directories. If nodes are unavailable, lists them and exits with status 3, changing nothing.
+    This enables the features of the installed release. Afterwards, older releases can neither join
+    the cluster nor open its data directories. If nodes are unavailable, lists them and exits with
+    status 3, changing nothing. Versions 2 and 3 are also reached by using one of their features.
 
     With DIRECTORY, upgrades that embedded store, which must be closed.
     """

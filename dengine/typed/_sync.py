@@ -109,7 +109,7 @@ class Typed(TypedBase[T]):
             function: Returns the new value for the old one. It runs again after a conflict.
             default: If the key is missing, the function gets a copy of this. Without a default,
                 KeyError is raised.
-            ttl: The key's new time to live. Like every write, this replaces the old one, so by
+            ttl: The key's new time to live. As in `put`, this replaces the old one, so by
                 default the key no longer expires.
             fence: A lock, or its (name, token) pair. Write only while that lock is held.
         """
