@@ -216,8 +216,8 @@ class Results:
         entry = None
         try:
             if not self.is_paused():
-                entry = reads.get(entries.key(key))
-                entry = await entry if entries.is_async else entry
+                read = reads.get(entries.key(key))
+                entry = await read if entries.is_async else read
         except STORE_ERRORS as error:
             self.note(key, error)
         value = entries.value_of(key, entry, self.codec or self.make_codec(), self)

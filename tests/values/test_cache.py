@@ -1,5 +1,6 @@
 """The bound, eviction order and deadlines of Cache."""
 
+import asyncio
 import random
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -9,7 +10,7 @@ import pytest
 import dengine
 from dengine import errors
 from dengine.cache._layout import ZERO
-from tests.support.cluster import eventually
+from tests.support.cluster import eventually, free_ports
 from tests.support.volumes import needs_mounts, run_on_volume
 
 
@@ -172,3 +173,16 @@ def test_get_many_returns_more_than_fits_in_one_response(store):
         cache.set(key, value)
     is_complete = cache.get_many(["a", "missing", "b", "c"]) == values
     assert is_complete  # keeps the values out of a failure's report
+
+
+def test_async_memoize_logs_only_the_outage(caplog):
+    async def double(n: int) -> int:
+        return 2 * n
+
+    async def main():
+        async with dengine.AsyncClient(f"127.0.0.1:{free_ports(1)[0]}", timeout=0.05) as client:
+            return await dengine.AsyncCache(client).memoize()(double)(2)
+
+    assert asyncio.run(main()) == 4
+    (message,) = caplog.messages
+    assert "is not cached" in message
