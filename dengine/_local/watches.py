@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
+from itertools import count
 from typing import TYPE_CHECKING, Self
 
 from dengine._core.calls.watch import TaskWatcher
 from dengine._model.interrupts import watch_timeout
-from dengine._model.types import Bytes, Event
+from dengine._model.types import PAGE_ITEMS, Bytes, Event
 from dengine._recipes.interfaces import AsyncWatch
 
 if TYPE_CHECKING:
@@ -38,6 +39,7 @@ class EngineWatch(TaskWatcher, AsyncWatch):
         self._timeout = timeout
         self._started = since is None
         self._freshness = Freshness(starts_now=since is None)
+        self._reads = count(1)
 
     async def begin(self) -> Self:
         """Wait for the start revision. Raise RequestError if it is in the future."""
@@ -51,9 +53,15 @@ class EngineWatch(TaskWatcher, AsyncWatch):
         return self
 
     def __anext__(self) -> Coroutine[None, None, Event]:
+        if next(self._reads) % PAGE_ITEMS == 0:  # a backlog must not starve other tasks
+            return self._next_after_other_tasks()
         if self._started and self._timeout is None:
             return self._next()
         return self._next_with_timeout()
+
+    async def _next_after_other_tasks(self) -> Event:
+        await asyncio.sleep(0)
+        return await self._next_with_timeout()
 
     async def _next_with_timeout(self) -> Event:
         if not self._started:

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import count
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from dengine._core.shared.link import Link
 from dengine._local.watches import Freshness
-from dengine._model.types import Event
+from dengine._model.types import PAGE_ITEMS, Event
 from dengine._recipes.backend import WatchedKeys
 from dengine._recipes.interfaces import AsyncWatch
 from dengine._shared.attachment import in_thread
@@ -64,6 +65,7 @@ class AsyncSharedWatch(BaseWatch, AsyncWatch):
                 since = calls._call("state", convert=StoreState._make, blocking=True).revision
         super().__init__(AsyncStream, calls, keys, since, previous, timeout)
         self._lock = asyncio.Lock()
+        self._reads = count(1)
 
     async def __aenter__(self) -> Self:
         async with self._lock:
@@ -75,6 +77,8 @@ class AsyncSharedWatch(BaseWatch, AsyncWatch):
         return self
 
     async def __anext__(self) -> Event:
+        if next(self._reads) % PAGE_ITEMS == 0:  # a backlog must not starve other tasks
+            await asyncio.sleep(0)
         end = monotonic() + self._timeout
         async with self._lock:
             event = await self._next(end)

@@ -6,10 +6,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import closing, suppress
+from itertools import count
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from dengine._model.arguments import Fence, check_consistency, check_key
 from dengine._model.types import (
+    PAGE_ITEMS,
     Bytes,
     Consistency,
     Event,
@@ -249,8 +251,11 @@ class AsyncItems(AsyncRangeIterator[T]):
         self._timeout = timeout
         self._rows: Rows[T] | None = None
         self._lock = asyncio.Lock()  # tasks may share the iterator, but only one can wait for data
+        self._reads = count(1)
 
     async def __anext__(self) -> T:
+        if next(self._reads) % PAGE_ITEMS == 0:  # a backlog must not starve other tasks
+            await asyncio.sleep(0)
         if self._rows is None or self._lock.locked() or not self._rows.ready():
             async with self._lock:
                 if self._rows is None:
@@ -285,8 +290,11 @@ class AsyncClientWatch(BaseClientWatch, AsyncWatch):
     ) -> None:
         super().__init__(state, send, timeout)
         self._lock = asyncio.Lock()
+        self._reads = count(1)
 
     async def __anext__(self) -> Event:
+        if next(self._reads) % PAGE_ITEMS == 0:  # a backlog must not starve other tasks
+            await asyncio.sleep(0)
         end = self._deadline()
         async with self._lock:
             if (event := await self._next_event(end)) is None:

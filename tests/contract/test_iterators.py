@@ -4,14 +4,15 @@ import asyncio
 import pickle
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from functools import partial
 
 import numpy
 import pytest
 
 import dengine
-from tests.contract.blocking import Blocking
+from dengine._model.types import PAGE_ITEMS
+from tests.contract.blocking import Blocking, run
 from tests.support.processes import in_fork
 
 KEYS = [b"%04d" % number for number in range(3000)]
@@ -188,3 +189,26 @@ def test_a_limited_range_of_a_transaction_ignores_later_keys(db, last):
     runs, intruders = [], iter(["q/b", "q/y"])
     db.transact(claim)
     assert runs == [[f"q/{last}".encode()], [b"q/b"]]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("db", ASYNC, indirect=True)
+@pytest.mark.parametrize("kind", ["range", "watch"])
+def test_other_tasks_run_although_more_is_always_ready(db, kind):
+    """Otherwise a long loop would keep the task that renews its lock from running."""
+
+    async def longest_run(inner):
+        since = await inner.put("x", "")
+        for start in range(0, len(KEYS), 50):
+            await asyncio.gather(*(inner.put(key, "") for key in KEYS[start : start + 50]))
+        found = inner.keys() if kind == "range" else inner.watch(since=since, timeout=60)
+        in_a_row = []
+        longest = 0
+        async with aclosing(found):
+            for _ in KEYS:
+                in_a_row.append(await anext(found))
+                asyncio.get_running_loop().call_soon(in_a_row.clear)
+                longest = max(longest, len(in_a_row))
+        return longest
+
+    assert run(db._loop, longest_run, db._inner) <= PAGE_ITEMS
