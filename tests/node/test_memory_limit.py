@@ -69,6 +69,19 @@ def test_history_cannot_fill_the_memory(tmp_path: Path) -> None:
         assert limit // 16 < cluster.metrics(1)["history_bytes"] <= limit // 8
 
 
+def test_memory_that_is_full_of_gaps_is_not_reported_as_a_full_disk(tmp_path: Path) -> None:
+    limit = 200 << 20
+    with Cluster(tmp_path, 1, settings={"limits.memory_bytes": limit}) as cluster:
+        with dengine.Client(f"127.0.0.1:{cluster.nodes[1].http}") as db:
+            db.update((str(n), bytes(3000)) for n in range(25_000))
+            for digit in range(1, 10):
+                db.txn(then=[{"delete": {"key": str(n)}} for n in range(digit, 25_000, 10)])
+        puts = (cluster.put(1, f"large/{n}", "x" * 200_000) for n in range(1000))
+        refused = next(put for put in puts if put.status != 200)
+        assert (refused.status, b"no memory left" in refused.body) == (503, True)
+        assert cluster.metrics(1)["memory_bytes"] > 0.75 * limit
+
+
 def with_leader(cluster: Cluster, to: int) -> None:
     def transfer() -> bool:
         if (leader := cluster.wait_leader()) != to:

@@ -52,7 +52,7 @@ cdef class MemoryLimit:
         elif self.limit:
             margin = margin_of(self.limit, data)
             self.critical = self.spare < 0
-            self.nearly_full = self.limit - self.used < margin + margin // 2
+            self.nearly_full = self.spare < margin
             # An episode ends a little below where it began, so that the state does not flap.
             self.full = self.critical or (
                 self.limit - self.used < margin + (margin // 16 if self.full else 0))
@@ -98,7 +98,9 @@ cdef class MemoryLimit:
             self.most_data = data
             own = max(anonymous_bytes(), 0) or own
         self.spare = self.limit - own - self.others - margin // 2
-        self.used = max(own + self.others - <int64_t>bytes_reusable(), 0)
+        self.used = own + self.others
+        if self.spare >= 0:                     # otherwise new data does not fit into the gaps
+            self.used = max(self.used - <int64_t>bytes_reusable(), 0)
         return 0
 
     cdef int read_cgroups(self, int64_t own) except -1:
