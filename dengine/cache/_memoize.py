@@ -23,7 +23,7 @@ from functools import partial, wraps
 from inspect import iscoroutinefunction, unwrap
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar, get_type_hints
+from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar, get_origin, get_type_hints
 from zlib import crc32
 
 from dengine._model.arguments import Duration
@@ -388,17 +388,24 @@ def result_type(function: Callable[..., object]) -> object:
 
 def check_annotation(kind: object) -> None:
     """Raise TypeError if an annotation does not say which classes a result must be read as."""
-    from dengine._values.records import (  # lazy: it imports msgspec
-        is_bounded,
-        is_iterable,
-        types_in,
-    )
+    from dengine._values.numpy_types import is_array  # lazy: these import msgspec
+    from dengine._values.records import is_bounded, is_iterable, types_in
 
+    if is_array(kind):  # even a bare `NDArray`, since each array is stored with its dtype
+        return
     for each in types_in(kind):
         if is_iterable(each):
             raise TypeError(f"{each} does not say how to read it back, as a list or tuple would")
-    for each in types_in(kind, in_records=False):
-        if is_bounded(each):
+    outer = types_in(kind, in_records=False)
+    # The variables of an alias such as `NDArray[float32]` stand for its arguments.
+    filled_in = [
+        variable
+        for each in outer
+        for variable in getattr(get_origin(each), "__type_params__", ())
+        if variable not in getattr(kind, "__parameters__", ())
+    ]
+    for each in outer:
+        if is_bounded(each) and each not in filled_in:
             raise TypeError(f"the type variable {each} would be read as its bound")
 
 

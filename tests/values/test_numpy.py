@@ -222,7 +222,7 @@ def test_the_codec_names_its_extra(store, monkeypatch):
 
 
 @pytest.mark.parametrize("codec", ["msgpack", "json", "npy", "pickle"])
-@pytest.mark.parametrize("kind", [np.ndarray, NDArray[np.float32]])
+@pytest.mark.parametrize("kind", [np.ndarray, NDArray, NDArray[np.float32]])
 def test_a_memoized_array_is_cached(store, codec, kind):
     calls = []
 

@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import sys
+import typing
 import weakref
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -231,3 +232,13 @@ def test_the_annotations_of_arguments_need_not_be_resolvable(store):
     names = {"Found": Found, "__name__": __name__}
     exec(f"def locate(code: {hint}) -> Found: return dict(city=code)", names)
     assert dengine.Cache(store).memoize()(names["locate"])("Bonn") == Found("Bonn")
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs the `type` statement")
+def test_a_generic_alias_is_cached_if_it_has_arguments(store):
+    places = typing.TypeAliasType("places", list[Place], type_params=(Place,))
+    result = [Labeled("Bonn")]
+    for kind, entries in ((places, 0), (places[Place], 0), (places[Labeled], 1)):
+        function = dengine.Cache(store).memoize(key=str)(declared(kind, result))
+        assert function() == function() == result
+        assert store.count("cache/k/") == entries
