@@ -34,7 +34,8 @@ KEYS = 2000
 SIZES = (100, 3000, 40_000, 500, 12_000)  # the largest value of successive passes over the keys
 PAUSE_S, SAMPLE_S, WAIT_S = 0.002, 0.5, 30
 BULK_MIB = 400
-BULK_SIZES = (2048, 65_536, 512)  # the size of its values, in successive cycles
+BATCH_BYTES = 512 << 10
+BULK_SIZES = (1024, 65_536, 4096)  # the size of its values, in successive cycles
 SETTLE_S = 15  # for the last snapshots after a deletion
 SMALL_S = 60  # how long the data stays small in each cycle
 GROWTH = 1.05
@@ -101,21 +102,25 @@ def growing(peaks):
 def grow_and_shrink(db, nodes, cycle):
     """Add the bulk and remove it. Each node must return half of its size, in memory and on disk."""
     size = BULK_SIZES[cycle % len(BULK_SIZES)]
-    per_batch = (256 << 10) // size
-    batches = [[f"bulk/{b}/{n}" for n in range(per_batch)] for b in range(4 * BULK_MIB)]
-    for keys in batches:
+    for keys in bulk_keys(size):
         db.update({key: os.urandom(size) for key in keys})
-    assert db.count("bulk/") == len(batches) * per_batch
+    assert db.count("bulk/") == (BULK_MIB << 20) // size
     large = [usage(*node) for node in nodes]
 
     if cycle % 2:
-        for keys in batches:
+        for keys in bulk_keys(size):
             db.txn(then=[{"touch": {"key": key, "ttl": 1}} for key in keys])
     else:
         db.delete_range("bulk/")
     eventually("the bulk is gone", lambda: db.count("bulk/", limit=1) == 0, WAIT_S)
     for node, before in zip(nodes, large, strict=True):
         eventually(f"{node} has shrunk from {before}", partial(has_shrunk, node, before), WAIT_S)
+
+
+def bulk_keys(size):
+    """Yield the keys of each batch. A list of all would distort the memory of the callers."""
+    for batch in range((BULK_MIB << 20) // BATCH_BYTES):
+        yield [f"bulk/{batch}/{n}" for n in range(BATCH_BYTES // size)]
 
 
 def has_shrunk(node, before):
