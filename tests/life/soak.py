@@ -5,6 +5,7 @@
 Callers write values of changing sizes, contend for a lock, watch and reconnect. No call may fail.
 Meanwhile the data grows by 400 MiB again and again, which is then deleted or expires. Each time,
 the nodes must return memory and disk space. Usage is sampled in between, while the data is small.
+Only during those changes may a watch find its history compacted.
 
 The peaks of memory, disk space and descriptors in the last third of the run must be those of the
 second third. The first third is for logs and histories to fill, which takes several minutes.
@@ -45,8 +46,9 @@ SLACK = {"memory MiB": 8, "disk MiB": 64, "descriptors": 8}  # 64 MiB are one se
 class Callers:
     """The load on one store. Each public method is one step of a caller."""
 
-    def __init__(self, url, db):
+    def __init__(self, url, db, resizing):
         self.url, self.db, self.rng = url, db, random.Random(1)
+        self.resizing = resizing
 
     def write(self, n):
         value = self.rng.randbytes(self.rng.randrange(SIZES[n // KEYS % len(SIZES)]))
@@ -66,7 +68,12 @@ class Callers:
         with dengine.connect(self.url) as db, db.watch("visit", timeout=WAIT_S) as watch:
             for _ in range(20):
                 db.transact(lambda txn: txn.put("visit", str(int(txn.get("visit", 0)) + 1)))
-            seen = [int(next(watch).changes[0].value) for _ in range(20)]
+            try:
+                seen = [int(next(watch).changes[0].value) for _ in range(20)]
+            except dengine.errors.CompactedError:
+                if self.resizing.is_set():  # one deletion can be larger than the whole history
+                    return
+                raise
             assert seen == [*range(20 * n + 1, 20 * n + 21)]
 
 
@@ -161,8 +168,9 @@ def campaign(root, seconds):
         pool, stop = stack.enter_context(ThreadPoolExecutor(10)), threading.Event()
         stack.callback(stop.set)
         running = {}
+        resizing = threading.Event()
         for name, db in stores.items():
-            each = Callers(urls[name], db)
+            each = Callers(urls[name], db, resizing)
             running[name] = [pool.submit(repeat, each.write, stop, PAUSE_S)] + [
                 pool.submit(repeat, step, stop, 10 * PAUSE_S)
                 for step in (each.expire, each.reconnect, each.count, each.count)
@@ -176,8 +184,10 @@ def campaign(root, seconds):
         }
 
         def resize(cycle):
+            resizing.set()
             grow_and_shrink(stores["cluster"], [users[f"node {node.id}"] for node in nodes], cycle)
             grow_and_shrink(stores["shared"], [users["helper"]], cycle)
+            resizing.clear()
 
         peaks, cycles = sample(users, [*itertools.chain(*running.values())], seconds, resize)
         stop.set()
