@@ -271,7 +271,7 @@ def test_an_outage_does_not_limit_later_batches(peer: Peer) -> None:
     run(main())
 
 
-@pytest.mark.long
+# Not `long`, since only the quick tests run on the newer Pythons.
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="this Python has no eager tasks")
 def test_lease_is_renewed_with_eager_tasks(url: str) -> None:
     async def main() -> None:
