@@ -5,7 +5,6 @@
 Callers write values of changing sizes, contend for a lock, watch and reconnect. No call may fail.
 Meanwhile the data grows by 400 MiB again and again, which is then deleted or expires. Each time,
 the nodes must return memory and disk space. Usage is sampled in between, while the data is small.
-Only during those changes may a watch find its history compacted.
 
 The peaks of memory, disk space and descriptors in the last third of the run must be those of the
 second third. The first third is for logs and histories to fill, which takes several minutes.
@@ -46,9 +45,8 @@ SLACK = {"memory MiB": 8, "disk MiB": 64, "descriptors": 8}  # 64 MiB are one se
 class Callers:
     """The load on one store. Each public method is one step of a caller."""
 
-    def __init__(self, url, db, resizing):
+    def __init__(self, url, db):
         self.url, self.db, self.rng = url, db, random.Random(1)
-        self.resizing = resizing
 
     def write(self, n):
         value = self.rng.randbytes(self.rng.randrange(SIZES[n // KEYS % len(SIZES)]))
@@ -68,12 +66,7 @@ class Callers:
         with dengine.connect(self.url) as db, db.watch("visit", timeout=WAIT_S) as watch:
             for _ in range(20):
                 db.transact(lambda txn: txn.put("visit", str(int(txn.get("visit", 0)) + 1)))
-            try:
-                seen = [int(next(watch).changes[0].value) for _ in range(20)]
-            except dengine.errors.CompactedError:
-                if self.resizing.is_set():  # one deletion can be larger than the whole history
-                    return
-                raise
+            seen = [int(next(watch).changes[0].value) for _ in range(20)]
             assert seen == [*range(20 * n + 1, 20 * n + 21)]
 
 
@@ -118,7 +111,9 @@ def grow_and_shrink(db, nodes, cycle):
         for keys in bulk_keys(size):
             db.txn(then=[{"touch": {"key": key, "ttl": 1}} for key in keys])
     else:
-        db.delete_range("bulk/")
+        # A deletion that is larger than the history would end the callers' watches.
+        while db.delete_range("bulk/", limit=4 * BATCH_BYTES // size):
+            pass
     eventually("the bulk is gone", lambda: db.count("bulk/", limit=1) == 0, WAIT_S)
     for node, before in zip(nodes, large, strict=True):
         eventually(f"{node} has shrunk from {before}", partial(has_shrunk, node, before), WAIT_S)
@@ -168,9 +163,8 @@ def campaign(root, seconds):
         pool, stop = stack.enter_context(ThreadPoolExecutor(10)), threading.Event()
         stack.callback(stop.set)
         running = {}
-        resizing = threading.Event()
         for name, db in stores.items():
-            each = Callers(urls[name], db, resizing)
+            each = Callers(urls[name], db)
             running[name] = [pool.submit(repeat, each.write, stop, PAUSE_S)] + [
                 pool.submit(repeat, step, stop, 10 * PAUSE_S)
                 for step in (each.expire, each.reconnect, each.count, each.count)
@@ -184,10 +178,8 @@ def campaign(root, seconds):
         }
 
         def resize(cycle):
-            resizing.set()
             grow_and_shrink(stores["cluster"], [users[f"node {node.id}"] for node in nodes], cycle)
             grow_and_shrink(stores["shared"], [users["helper"]], cycle)
-            resizing.clear()
 
         peaks, cycles = sample(users, [*itertools.chain(*running.values())], seconds, resize)
         stop.set()
