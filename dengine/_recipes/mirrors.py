@@ -340,6 +340,8 @@ class AsyncMirror(BaseMirror):
     A task in the current event loop updates it. `on_change` may be a coroutine function.
     """
 
+    _first_watch: AsyncWatch  # set together with the task
+
     def __init__(
         self,
         read: Callable[[], Awaitable[State]],
@@ -381,7 +383,8 @@ class AsyncMirror(BaseMirror):
         from asyncio import create_task
 
         self._begin(await self._read())
-        self._task = create_task(self._follow(self._watch(self.revision)))
+        self._first_watch = self._watch(self.revision)
+        self._task = create_task(self._follow(self._first_watch))
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -398,6 +401,7 @@ class AsyncMirror(BaseMirror):
         if task.get_loop() is get_running_loop():
             task.cancel()
             await wait([task])
+            await self._first_watch.aclose()  # in case the task was cancelled before it started
         else:
             with suppress(RuntimeError):  # that loop is closed
                 task.get_loop().call_soon_threadsafe(task.cancel)

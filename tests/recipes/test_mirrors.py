@@ -148,6 +148,17 @@ def test_callbacks_of_a_blocking_mirror(store):
     assert "wait() inside on_change would never return" in max(seen)
 
 
+def test_async_mirror_closes_its_watch_even_if_its_task_never_ran(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with Engine.open(tmp_path) as db:
+            async with db.mirror() as mirror:
+                assert len(mirror) == 0
+                assert db.status()["counters"]["watches"] == 1
+            assert db.status()["counters"]["watches"] == 0
+
+    run(main())
+
+
 def test_async_mirror_stops_when_its_callback_closes_it(tmp_path: Path) -> None:
     async def main() -> None:
         seen = []
