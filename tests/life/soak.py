@@ -191,6 +191,7 @@ def campaign(root, seconds):
             assert dict(mirrors[name].items()) == dict(db.items("value/1"))
             result[name] = {"values": writes, "locks": free + sum(locks), "watches": watches}
     result |= {" ".join(key): values for key, values in peaks.items()}
+    assert cycles and all(peaks["callers", "descriptors"]), "the run is too short to show anything"
     return result | {"violations": growing(peaks)}
 
 
