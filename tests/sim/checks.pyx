@@ -149,6 +149,8 @@ cdef class Checks(DiskTracker):
                     base > self.commit[node] and self.may_be_ahead(driver)):
                 raise Violation(f"node {node + 1} truncated its log to {i}, below its commit index "
                                 f"{self.commit[node]}")
+            if self.config_of[node].count == 1:
+                forget_withdrawn(self.chain, log, i, driver.core.raft.term)
             log.count = i
             self.cached[h] = min(self.cached[h], i)
             self.synced[h] = min(self.synced[h], i)
@@ -159,8 +161,6 @@ cdef class Checks(DiskTracker):
             entry = key(driver, i) if i > base else self.committed.at[i - 1]
             push(log, entry)
             term = entry >> 32
-            if driver.core.raft.config.count == 1 and term == driver.core.raft.term:
-                self.chain.put(i << 24 | term, entry)   # it may replace one that was withdrawn
             if self.chain.first(i << 24 | term, entry) != entry:
                 raise Violation(f"node {node + 1}: entry {i} of term {term} differs from that of "
                                 "another node")
@@ -366,3 +366,12 @@ cdef class Checks(DiskTracker):
 
 cdef inline uint64_t key(Driver driver, uint64_t index) except? 0:
     return driver.core.raft.terms.at(index) << 32 | <uint64_t>crc_of(driver.core.log, index)
+
+
+cdef int forget_withdrawn(Map chain, const Words *log, uint64_t kept, uint64_t term) except -1:
+    """Let a single node reuse the indexes of the entries that it withdrew on a full disk."""
+    cdef uint64_t index
+    for index in range(kept + 1, log.count + 1):
+        if log.at[index - 1] >> 32 == term:
+            chain.put(index << 24 | term, 0)
+    return 0
