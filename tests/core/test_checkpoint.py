@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import errno
+import os
 import random
 import struct
+from contextlib import closing
 
 import pytest
 
 from dengine._core.node import control
+from dengine._core.shared.table import NodeTable
 from dengine.errors import CorruptionError
 from tests.core.clusters import write
 from tests.sim import views
@@ -18,6 +21,7 @@ MS, SECOND = 1000, 1_000_000
 STRATEGIES = pytest.mark.parametrize("strategy", [0, 1], ids=["DiskFirst", "MemFirst"])
 SNAPSHOTS = f"{PATH}/snapshot"
 VOTE, OFFER = 2, 13
+ROOTS_AT = 49 * 8  # in the table of store/published.pxd; they begin with the revision
 
 
 @pytest.fixture
@@ -83,6 +87,19 @@ def test_corrupt_entry_reaches_a_follower_by_snapshot(make):
     )
     assert c.counts["snapshot installed"] == 1
     write(c, 10, node=leader)
+
+
+def test_installed_snapshot_is_published_to_direct_readers_in_the_same_step(make):
+    """Otherwise they would read the freed store until the node applies another entry."""
+    c = make()
+    node = lagging_follower(c)
+    c.boot(node)
+    before = c.states()[node]["revision"]
+    with closing(NodeTable(c.nodes[node].driver)) as table:
+        assert c.run_until(lambda: c.states()[node]["revision"] > before, 15 * SECOND)
+        assert c.counts["snapshot installed"] == 1
+        [published] = struct.unpack("Q", os.pread(table.fds[0], 8, ROOTS_AT))
+        assert published == c.states()[node]["revision"]
 
 
 def test_compaction_during_a_catch_up_read(make):

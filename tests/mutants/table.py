@@ -1143,7 +1143,7 @@ MUTANTS = {
     402: Mutant(
         "a snapshot is installed without the sequence lock",
         "Shared stores",
-        ("tests/shared/test_nodes.py::test_installed_snapshot_is_seen",),
+        ("tests/core/test_checkpoint.py",),
     ),
     403: Mutant(
         "linearizable reads stay direct after a membership change",
