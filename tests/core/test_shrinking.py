@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from dengine._core.node import control
-from tests.core.clusters import SECOND, converge, followers, wait_for
+from tests.core.clusters import SECOND, converge, followers, wait_for, write
 from tests.sim.cluster import Cluster
 
 KIB, MS = 1 << 10, 1000
@@ -60,6 +60,17 @@ def test_an_idle_node_drops_the_files_of_deleted_data(stage, nodes):
     c.run_for(20 * SECOND)
     assert (c.states()[0]["last"], taken(c)) == (last, 3)
     converge(c)
+
+
+def test_later_snapshots_are_staggered_again(stage):
+    """The snapshots after a deletion have nearly the same index on all nodes."""
+    delete(c := fill(stage(3, snapshot_entries=100, **OPTIONS)))
+    c.run_for(11 * SECOND)
+    assert [taken(c, node) for node in range(3)] == [3] * 3
+    write(c, 300)
+    c.run_for(SECOND)
+    first, second, third = sorted(state["snapshot"] % 100 for state in c.states())
+    assert min(second - first, third - second, first + 100 - third) > 10
 
 
 def test_expiry_counts_as_a_deletion(make):

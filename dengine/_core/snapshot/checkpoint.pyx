@@ -133,7 +133,7 @@ cdef class Checkpoint:
             return 0
         self.taken += 1
         self.written = self.begun
-        self.wait = WHOLE
+        self.wait = WHOLE + (self.stagger if self.needs_second else 0)  # a deletion aligns nodes
         self.peak = self.begun_live
         self.shrunk_due_us = 0
         self.needs_second = self.begun_shrunk
