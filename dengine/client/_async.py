@@ -290,11 +290,8 @@ class AsyncClientWatch(BaseClientWatch, AsyncWatch):
     ) -> None:
         super().__init__(state, send, timeout)
         self._lock = asyncio.Lock()
-        self._reads = count(1)
 
     async def __anext__(self) -> Event:
-        if next(self._reads) % PAGE_ITEMS == 0:  # a backlog must not starve other tasks
-            await asyncio.sleep(0)
         end = self._deadline()
         async with self._lock:
             if (event := await self._next_event(end)) is None:
