@@ -47,6 +47,7 @@ class Callers:
 
     def __init__(self, url, db):
         self.url, self.db, self.rng = url, db, random.Random(1)
+        self.may_watch = threading.Lock()
 
     def write(self, n):
         value = self.rng.randbytes(self.rng.randrange(SIZES[n // KEYS % len(SIZES)]))
@@ -63,7 +64,11 @@ class Callers:
             self.db.put("count", str(int(self.db.get("count", 0)) + 1), fence=lock)
 
     def reconnect(self, n):
-        with dengine.connect(self.url) as db, db.watch("visit", timeout=WAIT_S) as watch:
+        with (
+            self.may_watch,
+            dengine.connect(self.url) as db,
+            db.watch("visit", timeout=WAIT_S) as watch,
+        ):
             for _ in range(20):
                 db.transact(lambda txn: txn.put("visit", str(int(txn.get("visit", 0)) + 1)))
             seen = [int(next(watch).changes[0].value) for _ in range(20)]
@@ -99,22 +104,26 @@ def growing(peaks):
     ]
 
 
-def grow_and_shrink(db, nodes, cycle):
+def grow_and_shrink(callers, nodes, cycle):
     """Add the bulk and remove it. Each node must return half of its size, in memory and on disk."""
+    db = callers.db
     size = BULK_SIZES[cycle % len(BULK_SIZES)]
     for keys in bulk_keys(size):
         db.update({key: os.urandom(size) for key in keys})
     assert db.count("bulk/") == (BULK_MIB << 20) // size
     large = [usage(*node) for node in nodes]
 
+    # Removing more than the history holds in one step may end a watch (see docs/watches.md).
+    # Deletions can be made in parts. Expiry cannot, so only the mirrors watch during it.
     if cycle % 2:
-        for keys in bulk_keys(size):
-            db.txn(then=[{"touch": {"key": key, "ttl": 1}} for key in keys])
+        with callers.may_watch:
+            for keys in bulk_keys(size):
+                db.txn(then=[{"touch": {"key": key, "ttl": 1}} for key in keys])
+            eventually("the bulk has expired", lambda: db.count("bulk/", limit=1) == 0, WAIT_S)
     else:
-        # A deletion that is larger than the history would end the callers' watches.
         while db.delete_range("bulk/", limit=4 * BATCH_BYTES // size):
             pass
-    eventually("the bulk is gone", lambda: db.count("bulk/", limit=1) == 0, WAIT_S)
+    assert db.count("bulk/") == 0
     for node, before in zip(nodes, large, strict=True):
         eventually(f"{node} has shrunk from {before}", partial(has_shrunk, node, before), WAIT_S)
 
@@ -162,9 +171,9 @@ def campaign(root, seconds):
         mirrors = {name: stack.enter_context(db.mirror("value/1")) for name, db in stores.items()}
         pool, stop = stack.enter_context(ThreadPoolExecutor(10)), threading.Event()
         stack.callback(stop.set)
+        callers = {name: Callers(urls[name], db) for name, db in stores.items()}
         running = {}
-        for name, db in stores.items():
-            each = Callers(urls[name], db)
+        for name, each in callers.items():
             running[name] = [pool.submit(repeat, each.write, stop, PAUSE_S)] + [
                 pool.submit(repeat, step, stop, 10 * PAUSE_S)
                 for step in (each.expire, each.reconnect, each.count, each.count)
@@ -178,8 +187,8 @@ def campaign(root, seconds):
         }
 
         def resize(cycle):
-            grow_and_shrink(stores["cluster"], [users[f"node {node.id}"] for node in nodes], cycle)
-            grow_and_shrink(stores["shared"], [users["helper"]], cycle)
+            grow_and_shrink(callers["cluster"], [users[f"node {node.id}"] for node in nodes], cycle)
+            grow_and_shrink(callers["shared"], [users["helper"]], cycle)
 
         peaks, cycles = sample(users, [*itertools.chain(*running.values())], seconds, resize)
         stop.set()
@@ -191,7 +200,8 @@ def campaign(root, seconds):
             assert dict(mirrors[name].items()) == dict(db.items("value/1"))
             result[name] = {"values": writes, "locks": free + sum(locks), "watches": watches}
     result |= {" ".join(key): values for key, values in peaks.items()}
-    assert cycles and all(peaks["callers", "descriptors"]), "the run is too short to show anything"
+    assert cycles, "the run is too short: the data never grew"
+    assert all(peaks["callers", "descriptors"]), "the run is too short: a third has no samples"
     return result | {"violations": growing(peaks)}
 
 
