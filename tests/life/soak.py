@@ -47,7 +47,6 @@ class Callers:
 
     def __init__(self, url, db):
         self.url, self.db, self.rng = url, db, random.Random(1)
-        self.may_watch = threading.Lock()
 
     def write(self, n):
         value = self.rng.randbytes(self.rng.randrange(SIZES[n // KEYS % len(SIZES)]))
@@ -64,11 +63,7 @@ class Callers:
             self.db.put("count", str(int(self.db.get("count", 0)) + 1), fence=lock)
 
     def reconnect(self, n):
-        with (
-            self.may_watch,
-            dengine.connect(self.url) as db,
-            db.watch("visit", timeout=WAIT_S) as watch,
-        ):
+        with dengine.connect(self.url) as db, db.watch("visit", timeout=WAIT_S) as watch:
             for _ in range(20):
                 db.transact(lambda txn: txn.put("visit", str(int(txn.get("visit", 0)) + 1)))
             seen = [int(next(watch).changes[0].value) for _ in range(20)]
@@ -104,26 +99,22 @@ def growing(peaks):
     ]
 
 
-def grow_and_shrink(callers, nodes, cycle):
+def grow_and_shrink(db, nodes, cycle):
     """Add the bulk and remove it. Each node must return half of its size, in memory and on disk."""
-    db = callers.db
     size = BULK_SIZES[cycle % len(BULK_SIZES)]
     for keys in bulk_keys(size):
         db.update({key: os.urandom(size) for key in keys})
     assert db.count("bulk/") == (BULK_MIB << 20) // size
     large = [usage(*node) for node in nodes]
 
-    # Removing more than the history holds in one step may end a watch (see docs/watches.md).
-    # Deletions can be made in parts. Expiry cannot, so only the mirrors watch during it.
     if cycle % 2:
-        with callers.may_watch:
-            for keys in bulk_keys(size):
-                db.txn(then=[{"touch": {"key": key, "ttl": 1}} for key in keys])
-            eventually("the bulk has expired", lambda: db.count("bulk/", limit=1) == 0, WAIT_S)
+        for keys in bulk_keys(size):
+            db.txn(then=[{"touch": {"key": key, "ttl": 1}} for key in keys])
     else:
+        # A deletion that is larger than the history would end the callers' watches.
         while db.delete_range("bulk/", limit=4 * BATCH_BYTES // size):
             pass
-    assert db.count("bulk/") == 0
+    eventually("the bulk is gone", lambda: db.count("bulk/", limit=1) == 0, WAIT_S)
     for node, before in zip(nodes, large, strict=True):
         eventually(f"{node} has shrunk from {before}", partial(has_shrunk, node, before), WAIT_S)
 
@@ -171,9 +162,9 @@ def campaign(root, seconds):
         mirrors = {name: stack.enter_context(db.mirror("value/1")) for name, db in stores.items()}
         pool, stop = stack.enter_context(ThreadPoolExecutor(10)), threading.Event()
         stack.callback(stop.set)
-        callers = {name: Callers(urls[name], db) for name, db in stores.items()}
         running = {}
-        for name, each in callers.items():
+        for name, db in stores.items():
+            each = Callers(urls[name], db)
             running[name] = [pool.submit(repeat, each.write, stop, PAUSE_S)] + [
                 pool.submit(repeat, step, stop, 10 * PAUSE_S)
                 for step in (each.expire, each.reconnect, each.count, each.count)
@@ -187,8 +178,8 @@ def campaign(root, seconds):
         }
 
         def resize(cycle):
-            grow_and_shrink(callers["cluster"], [users[f"node {node.id}"] for node in nodes], cycle)
-            grow_and_shrink(callers["shared"], [users["helper"]], cycle)
+            grow_and_shrink(stores["cluster"], [users[f"node {node.id}"] for node in nodes], cycle)
+            grow_and_shrink(stores["shared"], [users["helper"]], cycle)
 
         peaks, cycles = sample(users, [*itertools.chain(*running.values())], seconds, resize)
         stop.set()

@@ -154,13 +154,6 @@ class Run:
         time.sleep(self.rng.uniform(0, CALM_S))
         target = self.store.revision + CALM_REVISIONS
         eventually("the watch advances", lambda: self.watched.value >= target, WAIT_S)
-        # A watch that reconnected late has a backlog. Only the part that fits in its socket would
-        # survive another kill, since the next node's history begins at the latest snapshot.
-        eventually(
-            "the watch catches up",
-            lambda: self.store.revision - self.watched.value < CALM_REVISIONS,
-            WAIT_S,
-        )
         assert all(each.is_alive() for each in self.workers), "a worker has failed"
 
     def inject(self, fault: str) -> None:

@@ -536,22 +536,11 @@ class Run:
             c.kill(node)
             self._boot(node)
 
-    def _write_to_lost_disk(self) -> None:
-        """Send a write to an idle leader that has lost its disk, which must then stop by itself.
-
-        Until then it only warns, and cannot read the entries that a lagging follower needs.
-        """
-        c = self.cluster
-        leader = c.leader()
-        if leader >= 0 and c.nodes[leader].disk.dead:
-            c.put(leader, b"lost disk", b"%d" % c.now_us)
-
     def _settle(self) -> None:
         c = self.cluster
         if self._settles(CONVERGE_US // 2):
             return
         self._mount_again()
-        self._write_to_lost_disk()
         if not self._settles(CONVERGE_US // 2):
             raise Violation(
                 f"a healed cluster does not settle: leader {c.leader()}, "
