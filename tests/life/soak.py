@@ -111,9 +111,7 @@ def grow_and_shrink(db, nodes, cycle):
         for keys in bulk_keys(size):
             db.txn(then=[{"touch": {"key": key, "ttl": 1}} for key in keys])
     else:
-        # A deletion that is larger than the history would end the callers' watches.
-        while db.delete_range("bulk/", limit=4 * BATCH_BYTES // size):
-            pass
+        db.delete_range("bulk/")
     eventually("the bulk is gone", lambda: db.count("bulk/", limit=1) == 0, WAIT_S)
     for node, before in zip(nodes, large, strict=True):
         eventually(f"{node} has shrunk from {before}", partial(has_shrunk, node, before), WAIT_S)
