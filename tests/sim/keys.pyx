@@ -26,6 +26,9 @@ cdef class Keys:
         self.table = Idempotency()
         if close:
             self.table.seed[0] = self.table.seed[1] = 0
+        else:
+            # Real keys are digests. These are consecutive, and only some seeds spread them well.
+            self.table.seed[0] = self.table.seed[1] = 0x9E3779B97F4A7C15ULL
 
     def __len__(self):
         return self.table.count()
