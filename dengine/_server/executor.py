@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 class Executor(ThreadPoolExecutor):
-    """Refuses work at the address space limit, where starting a thread could block the loop."""
+    """Refuses work at a memory limit, where starting a thread could block the loop."""
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         require_thread_memory()

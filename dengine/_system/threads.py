@@ -1,4 +1,4 @@
-"""Starts threads in a process that may have reached its address space limit."""
+"""Starts threads in a process that may have reached a memory limit (`ulimit -v` or `-d`)."""
 
 import mmap
 import threading
@@ -19,6 +19,7 @@ def require_thread_memory() -> None:
     `Thread.start` would wait for it for ever.
     """
     try:
-        mmap.mmap(-1, FIRST_FRAMES_BYTES).close()
+        # ACCESS_COPY makes the mapping private. A shared one does not count against `ulimit -d`.
+        mmap.mmap(-1, FIRST_FRAMES_BYTES, access=mmap.ACCESS_COPY).close()
     except (OSError, MemoryError):
         raise RuntimeError("can't start new thread: out of memory") from None

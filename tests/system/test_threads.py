@@ -1,4 +1,4 @@
-"""Starting a thread at the address space limit."""
+"""Starting a thread at a memory limit."""
 
 import pytest
 
@@ -16,8 +16,8 @@ first.join()
 while len(os.listdir("/proc/self/task")) > 1:  # until its stack can be reused
     time.sleep(0.01)
 second, pool = threading.Thread(target=int), Executor()
-size = int(open("/proc/self/statm").read().split()[0]) * resource.getpagesize()
-resource.setrlimit(resource.RLIMIT_AS, (size, resource.RLIM_INFINITY))
+size = int(open("/proc/self/status").read().split("%s:")[1].split()[0]) << 10
+resource.setrlimit(resource.%s, (size, resource.RLIM_INFINITY))
 try:
     %s
 except RuntimeError as error:
@@ -26,5 +26,7 @@ except RuntimeError as error:
 
 
 @pytest.mark.parametrize("start", ["start_thread(second)", "pool.submit(int)"])
-def test_thread_without_memory_for_its_first_frame_is_refused(start):
-    assert finish(child(PROGRAM % start)) == (0, "can't start new thread: out of memory\n", "")
+@pytest.mark.parametrize(("usage", "limit"), [("VmSize", "RLIMIT_AS"), ("VmData", "RLIMIT_DATA")])
+def test_thread_without_memory_for_its_first_frame_is_refused(usage, limit, start):
+    program = PROGRAM % (usage, limit, start)
+    assert finish(child(program)) == (0, "can't start new thread: out of memory\n", "")
