@@ -267,14 +267,20 @@ cdef class Snapshots:
         return self.request_newer()
 
     cdef int request_newer(self) except -1:
-        """Request a new snapshot, appending a no-op if nothing was written since the last one."""
-        self.core.checkpoint.requested = True
-        return self.append_noop()
+        """Request a new snapshot, and append a no-op for it to end with.
+
+        If the disk has failed altogether, that write stops the node, so that another can lead.
+        """
+        cdef Core core = self.core
+        if not core.checkpoint.requested or core.log.last == core.checkpoint.base.index:
+            self.append_noop()
+        core.checkpoint.requested = True
+        return 0
 
     cdef int append_noop(self) except -1:
-        """On the leader, append an entry if the newest snapshot includes the last one."""
+        """On the leader, append an empty entry."""
         cdef Core core = self.core
-        if (core.log.last == core.checkpoint.base.index and core.log.can_append(SMALL, False)
+        if (core.log.can_append(SMALL, False)
                 and core.raft.accepts_writes(core.io.now_us(core.io.ctx))):
             core.log.append(core.raft.term, ENTRY_NOOP, b"", 0)
             core.raft.propose(1)
