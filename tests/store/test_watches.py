@@ -420,3 +420,68 @@ def test_watch_receives_its_change_from_a_partly_evicted_revision(tmp_path):
             assert (await anext(watch)).revision == batch.revision
 
     run(main())
+
+
+def test_watch_receives_changes_that_a_large_deletion_evicted_before_it_read_them(tmp_path):
+    async def main():
+        async with small_engine(tmp_path) as engine:
+            watch = engine.watch(prefix="m/", previous=True, timeout=0)
+            for _ in range(10):  # together more than the backlogs can hold
+                for n in range(10):
+                    await engine.put(f"{'az'[n % 2]}/{n}", bytes(100 * KIB))
+                revision = await engine.put("m/k", bytes(2 * KIB))
+                await engine.delete_range(start="b")
+                await engine.delete_range("a/")
+                assert counter(engine, "history_base") > revision
+                assert [event.changes async for event in until_timeout(watch)] == [
+                    (Change(b"m/k", bytes(2 * KIB), revision, None),),
+                    (Change(b"m/k", None, revision + 1, bytes(2 * KIB)),),
+                ]
+
+    run(main())
+
+
+def test_backlogs_share_one_limit_and_a_closed_watch_frees_its_part(tmp_path):
+    async def main():
+        async with small_engine(tmp_path) as engine:
+            for _ in range(2):
+                async with engine.watch("a") as first, engine.watch("b") as second:
+                    await engine.put("a", bytes(10 * KIB))
+                    await engine.put("b", bytes(10 * KIB))
+                    await engine.put("large", bytes(300 * KIB))
+                    assert (await anext(first)).changes[0].key == b"a"
+                    with pytest.raises(CompactedError):
+                        await anext(second)
+                await engine.delete_range(start="a")
+
+    run(main())
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_evictions_never_skip_or_split_an_event(tmp_path, seed):
+    async def main():
+        rng, evicted_events = random.Random(seed), 0
+        async with small_engine(tmp_path, 64 * KIB) as engine:
+            readers = [(key, engine.watch(prefix=key, timeout=0), []) for key in (b"a", b"a", b"b")]
+            for _ in range(300):
+                keys = [b"%c%d" % (rng.choice(b"abz"), n) for n in range(rng.randint(1, 6))]
+                async with engine.batch() as batch:
+                    for key in keys:
+                        batch[key] = bytes(rng.randrange(20_000 if key > b"z" else 200))
+                for n, (prefix, watch, unread) in enumerate(readers):
+                    if matching := {key for key in keys if key.startswith(prefix)}:
+                        unread.append((batch.revision, matching))
+                    try:
+                        while rng.random() < 0.6:
+                            revision, changes = await anext(watch)
+                            assert (revision, {change.key for change in changes}) == unread.pop(0)
+                            evicted_events += revision <= counter(engine, "history_base")
+                    except TimeoutError:
+                        assert not unread
+                    except CompactedError:
+                        assert unread
+                        await watch.aclose()
+                        readers[n] = (prefix, engine.watch(prefix=prefix, timeout=0), [])
+        assert evicted_events > 20
+
+    run(main())

@@ -49,9 +49,10 @@ ctypedef struct Position:           # the start of an Edit, or where the next on
 
 
 cdef class EvictionListener:
-    # Notified of evicted changes, so that watchers of other keys can continue.
+    # Notified of evicted changes, so that watchers can continue if they miss none.
     cdef uint64_t seen_revision(self) noexcept  # changes up to here need not be reported
-    cdef int on_evict(self, uint64_t revision, bytes key) except -1
+    # `e` is borrowed, or NULL if the change never fitted in the history.
+    cdef int on_evict(self, uint64_t revision, bytes key, const Edit *e) except -1
 
 
 @cython.final
@@ -89,7 +90,8 @@ cdef class History:
 
     cdef void drop_all(self, uint64_t revision) noexcept
     cdef void report(self, const Chunk *chunk) noexcept
-    cdef void report_key(self, uint64_t revision, const char *key, uint32_t key_size) noexcept
+    cdef void report_key(self, uint64_t revision, const char *key, uint32_t key_size,
+                         const Edit *e) noexcept
     cdef bint add_chunk(self, uint64_t revision, size_t n) noexcept
     cdef bint fits(self, size_t size, size_t extra) noexcept
 

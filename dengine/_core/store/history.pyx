@@ -11,7 +11,7 @@ cdef class EvictionListener:
     cdef uint64_t seen_revision(self) noexcept:
         return 0
 
-    cdef int on_evict(self, uint64_t revision, bytes key) except -1:
+    cdef int on_evict(self, uint64_t revision, bytes key, const Edit *e) except -1:
         raise NotImplementedError
 
 
@@ -59,7 +59,7 @@ cdef class History:
         cdef size_t n = (sizeof(Edit) + old_bytes + new + 7) & ~<size_t>7
         cdef Edit *e
         if unlikely(n > <size_t>(self.end - self.at)) and not self.add_chunk(revision, n):
-            self.report_key(revision, key, key_size)
+            self.report_key(revision, key, key_size, NULL)
             return
         e = <Edit *>self.at
         self.at += n
@@ -138,13 +138,14 @@ cdef class History:
             return
         while offset < chunk.used:
             e = <const Edit *>(chunk.data + offset)
-            self.report_key(e.revision, e.data, e.key_size)
+            self.report_key(e.revision, e.data, e.key_size, e)
             offset += e.size
 
-    cdef void report_key(self, uint64_t revision, const char *key, uint32_t key_size) noexcept:
+    cdef void report_key(self, uint64_t revision, const char *key, uint32_t key_size,
+                         const Edit *e) noexcept:
         if self.listener != NULL:
             try:
-                (<EvictionListener>self.listener).on_evict(revision, key[:key_size])
+                (<EvictionListener>self.listener).on_evict(revision, key[:key_size], e)
             except MemoryError:
                 self.gap = revision
 

@@ -1,8 +1,11 @@
 # Watchers, and the index that matches each change to the watchers of its key.
 #
-# A Watcher is just a Filter and a position in the history, so a slow one costs nothing extra: it
+# A Watcher is just a Filter and a position in the history, so a slow one delays no write: it
 # continues from its position, or finds that a change to its keys was evicted. A watcher that has
 # caught up waits, and is found by hashing the changed key or its prefixes.
+#
+# One large write can evict a change before its watchers have had a turn. Their filter then copies
+# the change to its backlog, which they read before the history. All backlogs share a small limit.
 #
 # Invariants (checked by tests): a waiting watcher has missed nothing up to revision `seen`, and the
 # revisions of a watcher's events strictly increase.
@@ -14,6 +17,9 @@ from dengine._core.store.state cimport ReplicatedState
 cdef enum:
     SEARCH_BYTES = 1 << 20          # history searched per `take` call
     EXACT_ANCHOR_BYTES = 256        # longer anchors are clipped to a power of two
+    BACKLOG_SHARE = 16              # all backlogs hold at most this fraction of the history's limit
+    MAX_BACKLOG_BYTES = 1 << 20     # and at most this much
+    BACKLOG = 0                     # as a Position's chunk: the offset is in a filter's backlog
 
 
 cdef enum EventDetail:          # what an event contains for each key
@@ -31,7 +37,9 @@ cdef class Filter:
     cdef bytes anchor           # common prefix of those keys, or the key of a single-key filter
     cdef bint single
     cdef uint8_t detail         # an EventDetail
-    cdef uint64_t lost          # revision of the latest evicted change that matches
+    cdef uint64_t lost          # revision of the latest evicted match that is not in the backlog
+    cdef uint64_t caught_up     # revision at which all its watchers last had nothing to read
+    cdef bytearray backlog      # the evicted Edits after `lost` and `caught_up`, or None
     cdef size_t watchers        # watchers using this filter; the last one removes it
     cdef dict waiting           # those that are waiting, as an ordered set
 
@@ -73,6 +81,7 @@ cdef class Watchers(EvictionListener):
     cdef size_t waiting         # number of waiting watchers
     cdef Position at            # while any wait: the first Edit not yet matched against them
     cdef uint64_t seen          # the revision before that Edit
+    cdef size_t backlog_bytes   # of all filters
     # The most recently built event, shared by watchers with the same filter.
     cdef Filter cached_filter
     cdef Position cached_at
@@ -90,4 +99,6 @@ cdef class Watchers(EvictionListener):
     cdef int drop(self, Filter filter) except -1
     cdef int match_edit(self, const Edit *e, list woken) except -1
     cdef int wake_filter(self, Filter filter, uint64_t revision, list woken) except -1
+    cdef int add_to_backlog(self, Filter filter, uint64_t revision, const Edit *e) except -1
+    cdef int clear_backlog(self, Filter filter) except -1
     cdef object event(self, Filter filter, Position *at)

@@ -2,6 +2,7 @@
 
 The subclasses in calls/watch implement the waiting.
 """
+from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_GET_SIZE
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.ref cimport PyObject
 from libc.string cimport memcmp
@@ -27,6 +28,8 @@ cdef class Watcher:
                                "watch.history_bytes above 0")
         self.done = registry.state.kv.revision if since is None else since
         self.filter = registry.filter_of(key, prefix, start, end, detail)
+        if self.filter.watchers == 0:
+            self.filter.caught_up = self.done
         self.filter.watchers += 1
         self.registry = registry
         self.oldest = registry.state.history.base
@@ -76,6 +79,7 @@ cdef class Watcher:
         cdef const Edit *e
         cdef uint64_t revision
         cdef object event
+        cdef bint in_backlog = False
         if self.is_waiting and registry.seen > self.done:
             self.done = registry.seen
             self.at = registry.at
@@ -83,17 +87,19 @@ cdef class Watcher:
         self.searching = False
         if unlikely(self.done < history.base) and self.done >= max(history.gap, self.oldest,
                                                                    self.filter.lost):
-            self.done = history.base - 1            # part of revision `base` may still be present
+            in_backlog = seek_backlog(self.filter, self.done, &self.at)
+            if not in_backlog:
+                self.done = history.base - 1        # part of revision `base` may still be present
         elif unlikely(self.done < history.base):
             registry.compacted += 1
             raise CompactedError(
                 f"changes after revision {self.done} have been compacted, and the history now "
                 f"starts after {history.base}; read the keys again and watch from the revision of "
                 "that read", history.base)
-        if not history.has(&self.at):
+        if not in_backlog and not history.has(&self.at):
             history.seek(self.done, &self.at)
         while True:
-            e = history.read(&self.at)
+            e = read_edit(history, self.filter, &self.at)
             if e == NULL:
                 self.done = registry.state.kv.revision
                 return None
@@ -127,6 +133,9 @@ cdef class Watcher:
         self.filter.waiting[self] = None
         self.is_waiting = True
         registry.waiting += 1
+        if <size_t>len(self.filter.waiting) == self.filter.watchers:
+            self.filter.caught_up = self.done
+            registry.clear_backlog(self.filter)
         return True
 
     cdef int stop_waiting(self) except -1:
@@ -212,17 +221,37 @@ cdef class Watchers(EvictionListener):
     cdef uint64_t seen_revision(self) noexcept:
         return self.seen if self.waiting == self.count else 0
 
-    cdef int on_evict(self, uint64_t revision, bytes key) except -1:
+    cdef int on_evict(self, uint64_t revision, bytes key, const Edit *e) except -1:
         cdef Filter filter
         cdef size_t n
         for filter in self.index.get((key,), ()):
-            filter.lost = revision
+            self.add_to_backlog(filter, revision, e)
         for n in self.sorted_lengths:
             if n > <size_t>len(key):
                 break
             for filter in self.index.get(key[:n], ()):
                 if filter.low <= key and (filter.high is None or key < filter.high):
-                    filter.lost = revision
+                    self.add_to_backlog(filter, revision, e)
+        return 0
+
+    cdef int add_to_backlog(self, Filter filter, uint64_t revision, const Edit *e) except -1:
+        """Keep an evicted change if a watcher may need it and it fits. Otherwise it is lost."""
+        cdef size_t limit = min(self.state.history.limit // BACKLOG_SHARE,
+                                <size_t>MAX_BACKLOG_BYTES)
+        cdef bint is_needed = filter.lost <= filter.caught_up < revision
+        if not is_needed or e == NULL or self.backlog_bytes + e.size > limit:
+            filter.lost = revision
+            return self.clear_backlog(filter)
+        if filter.backlog is None:
+            filter.backlog = bytearray()
+        filter.backlog += PyBytes_FromStringAndSize(<const char *>e, e.size)
+        self.backlog_bytes += e.size
+        return 0
+
+    cdef int clear_backlog(self, Filter filter) except -1:
+        if filter.backlog is not None:
+            self.backlog_bytes -= len(filter.backlog)
+            filter.backlog = None
         return 0
 
     cdef int wake_filter(self, Filter filter, uint64_t revision, list woken) except -1:
@@ -283,6 +312,7 @@ cdef class Watchers(EvictionListener):
         cdef object index_key = (filter.anchor,) if filter.single else filter.anchor
         cdef list others = [f for f in self.index[index_key] if f is not filter]
         del self.filters[filter.low, filter.high, filter.single, filter.detail]
+        self.clear_backlog(filter)
         if self.cached_filter is filter:
             self.cached_event = self.cached_filter = None
         if others:                              # a new list, as the old one may be being iterated
@@ -315,7 +345,7 @@ cdef class Watchers(EvictionListener):
             return self.cached_event
         edits = {}
         changes = []
-        e = history.read(at)
+        e = read_edit(history, filter, at)
         revision = e.revision
         while e != NULL and e.revision == revision:
             if matches(filter, e) and filter.detail == ALL:
@@ -337,7 +367,7 @@ cdef class Watchers(EvictionListener):
                         before = PyBytes_FromStringAndSize(value_before(e), e.before_size)
                     edits[key] = before, value, e.before_size >= 0
             at.offset += e.size
-            e = history.read(at)
+            e = read_edit(history, filter, at)
         if filter.detail == ALL:
             edits = {}
         for key, (before, value, existed) in edits.items():
@@ -345,10 +375,39 @@ cdef class Watchers(EvictionListener):
                 # Bypass Change(...), whose Python code could let other threads run.
                 changes.append(tuple.__new__(Change, (key, value, revision, before)))
         self.cached_event = tuple.__new__(Event, (revision, tuple(changes))) if changes else None
-        self.cached_filter = filter
+        self.cached_filter = None if begin.chunk == BACKLOG else filter     # its offsets get reused
         self.cached_at = begin
         self.cached_end = at[0]
         return self.cached_event
+
+
+cdef const Edit *backlog_edit(Filter filter, size_t offset) noexcept:
+    """Return the Edit at this offset, or NULL at the end."""
+    if filter.backlog is None or offset >= <size_t>PyByteArray_GET_SIZE(filter.backlog):
+        return NULL
+    return <const Edit *>(PyByteArray_AS_STRING(filter.backlog) + offset)
+
+
+cdef bint seek_backlog(Filter filter, uint64_t revision, Position *to) noexcept:
+    """Move `to` to the first Edit after `revision` in the backlog. Return False if it has none."""
+    cdef size_t offset = 0
+    cdef const Edit *e
+    while (e := backlog_edit(filter, offset)) != NULL:
+        if e.revision > revision:
+            to[0] = Position(BACKLOG, offset)
+            return True
+        offset += e.size
+    return False
+
+
+cdef inline const Edit *read_edit(History history, Filter filter, Position *at) noexcept:
+    """Like `History.read`, where the filter's backlog comes before the oldest chunk."""
+    cdef const Edit *e
+    if unlikely(at.chunk == BACKLOG):
+        if (e := backlog_edit(filter, at.offset)) != NULL:
+            return e
+        at[0] = Position(history.first, 0)
+    return history.read(at)
 
 
 cdef size_t wake(list woken) except? 0:
