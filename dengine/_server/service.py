@@ -65,6 +65,7 @@ logger = logging.getLogger("dengine.server")
 def run(config: Config, log_level: str) -> int:
     """Serve until a signal or a fatal error. Return the exit status."""
     logs.setup(log_level, config.cluster.node_id)
+    logs.keep_thread()
     raise_file_limit()
     gc.freeze()  # exclude imported modules from collection
     gc.set_threshold(GC_THRESHOLD, 10, 10)

@@ -46,6 +46,7 @@ class LogQueue(Generic[T]):
         self._changed = threading.Condition()  # reentrant, since a signal handler may log
         self._delivering = threading.RLock()
         self._thread: threading.Thread | None = None
+        self._keeps_thread = False
 
     def put(self, line: T) -> None:
         """Queue a line without blocking."""
@@ -56,14 +57,23 @@ class LogQueue(Generic[T]):
                 self._lines.popleft()
                 self._lost += 1
                 self._processed += 1
-            if self._thread is None:
-                thread = threading.Thread(target=self._run, name=self._name, daemon=True)
-                try:
-                    start_thread(thread)
-                except RuntimeError:  # out of threads; the next put() or wait() retries
-                    return
-                self._thread = thread
+            self._start_thread()
             self._changed.notify_all()
+
+    def keep_thread(self) -> None:
+        """Start the thread now, and keep it even while there are no lines."""
+        with self._changed:
+            self._keeps_thread = True
+            self._start_thread()
+
+    def _start_thread(self) -> None:
+        if self._thread is None:
+            thread = threading.Thread(target=self._run, name=self._name, daemon=True)
+            try:
+                start_thread(thread)
+            except RuntimeError:  # out of threads; the next put() or wait() retries
+                return
+            self._thread = thread
 
     @property
     def behind(self) -> bool:
@@ -99,6 +109,7 @@ class LogQueue(Generic[T]):
                 self.late = False
                 if within_s:
                     self._changed.wait_for(lambda: self._lines, within_s)
+                    self._changed.wait_for(lambda: self._lines or not self._keeps_thread)
             if not self._lines:
                 self._thread = None
                 return False

@@ -275,6 +275,11 @@ def setup(level: str | None = None, node_id: int = 0) -> str:
     return name
 
 
+def keep_thread() -> None:
+    """Keep the logging thread: a server that is out of memory could not start one to say so."""
+    _queue.keep_thread()
+
+
 def set_term(term: int) -> None:
     """Set the term shown in subsequent lines."""
     FORMATTER.term = term

@@ -108,6 +108,22 @@ def test_dead_delivery_thread_is_replaced() -> None:
     assert threads[1] not in (threads[0], threading.current_thread())
 
 
+def test_kept_thread_logs_when_no_other_can_start() -> None:
+    program = """
+import logging, threading
+from dengine._system import log_queue, logs
+log_queue.IDLE_S = 0.001
+logs.keep_thread()
+(thread,) = set(threading.enumerate()) - {threading.current_thread()}
+thread.join(0.1)
+threading.stack_size(1 << 60)
+logging.basicConfig(format="%(message)s")
+logging.root.handlers[0].addFilter(lambda _: threading.current_thread() is thread)
+logging.getLogger("dengine").warning("memory is full")
+"""
+    assert finish(child(program)) == (0, "", "memory is full\n")
+
+
 def test_handler_that_raises_loses_no_later_line(
     slow: BlockingHandler, monkeypatch: pytest.MonkeyPatch
 ) -> None:

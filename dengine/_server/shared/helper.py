@@ -299,6 +299,7 @@ def become(uid: int, gid: int) -> None:
 async def serve(files: Files, options: Options, starter: socket.socket) -> int:
     try:
         logs.setup(None, options.settings["cluster"]["node_id"])
+        logs.keep_thread()
         await Helper(files, options, starter).run()
     except Exception as error:
         if not isinstance(error, LockedError):
