@@ -8,7 +8,7 @@ import pytest
 
 from dengine.errors import CompactedError
 from tests.core.clusters import SECOND, converge, write
-from tests.sim.watch_probe import WatchProbe
+from tests.sim.watch_probe import WatchProbe, apply_put
 
 MS = 1000
 
@@ -193,3 +193,15 @@ def test_change_wakes_only_matching_watchers(make):
         put = c.put(0, key, b"v")
         assert c.run_until(lambda put=put: put.status >= 0, SECOND)
         assert next(probe) == expected, key
+
+
+def test_backlog_is_kept_for_a_watcher_that_has_yet_to_be_woken(make):
+    """Between a change and its notification, another thread can read it and wait again."""
+    driver = make(1, history_bytes=16 << 10).nodes[0].driver
+    early, late = (WatchProbe(driver, key=b"k") for _ in range(2))
+    assert late.stand_by()
+    apply_put(driver, b"k", b"v")
+    apply_put(driver, b"large", bytes(20 << 10))
+    assert early.look().revision == 1
+    assert (early.look(), early.stand_by(), late.woken) == (None, True, 0)
+    assert late.look().revision == 1

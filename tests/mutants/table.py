@@ -2040,4 +2040,21 @@ MUTANTS = {
         "Clients",
         ("tests/client/test_pop.py::test_popped_counts_add_up",),
     ),
+    1454: Mutant(
+        "a watch skips the chunk that follows its backlog",
+        "Watches",
+        ("tests/store/test_watches.py::test_evictions_never_skip_or_split_an_event",),
+    ),
+    1455: Mutant(
+        "a backlog is cleared although another watch still needs it",
+        "Watches",
+        ("tests/store/test_watches.py::test_evictions_never_skip_or_split_an_event",),
+    ),
+    1456: Mutant(
+        "a watch that has yet to be woken counts as caught up",
+        "Watches",
+        (
+            "tests/core/test_watchers.py::test_backlog_is_kept_for_a_watcher_that_has_yet_to_be_woken",
+        ),
+    ),
 }

@@ -1,6 +1,20 @@
 """A non-blocking watcher that is polled for events and counts its wake-ups."""
+from libc.string cimport memset
+
 from dengine._core.node.driver cimport Driver
+from dengine._core.store.command cimport PUT, Command
+from dengine._core.store.state cimport change_one
 from dengine._core.store.watchers cimport Watcher
+
+
+def apply_put(Driver driver not None, bytes key not None, bytes value not None):
+    """Change a key as a step does, but stop before the watchers are notified."""
+    cdef Command c
+    memset(&c, 0, sizeof(c))
+    c.op = PUT
+    c.key, c.key_size = key, <unsigned>len(key)
+    c.value, c.value_size = value, <unsigned>len(value)
+    change_one(driver.core.state, &c)
 
 
 cdef class WatchProbe(Watcher):

@@ -133,6 +133,8 @@ cdef class Watcher:
         self.filter.waiting[self] = None
         self.is_waiting = True
         registry.waiting += 1
+        if registry.seen < self.done:               # others may still have to be woken
+            return True
         if <size_t>len(self.filter.waiting) == self.filter.watchers:
             self.filter.caught_up = self.done
             registry.clear_backlog(self.filter)
