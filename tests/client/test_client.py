@@ -717,6 +717,7 @@ def test_interrupt_reaches_a_caller_that_is_handling_another_exception(url, meth
             finally:
                 sys.setprofile(None)
 
+    gc.collect()  # the finalizer of an earlier test's stream would swallow the interrupt
     with Client(url, 60) as client:
         for at in itertools.count():  # noqa: B007 - `interrupt` reads it
             client.put("interrupted", "v")  # opens a connection

@@ -40,7 +40,10 @@ def own_mib(node):
 
 
 def snapshot_sizes(node):
-    return [file.stat().st_size for file in Path(node.data, "snapshot").glob("*.snap")]
+    try:
+        return [file.stat().st_size for file in Path(node.data, "snapshot").glob("*.snap")]
+    except FileNotFoundError:  # replaced in the meantime
+        return snapshot_sizes(node)
 
 
 def test_every_member_returns_memory_and_has_two_small_snapshots(tmp_path):

@@ -21,6 +21,7 @@ def keyed_put(node):
     return answer.json["revision"]
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("old", versions.releases(since=5))
 @pytest.mark.parametrize("leader", [1, 2], ids=["old leader", "new leader"])
 def test_nothing_ends_early_or_late(tmp_path, old, leader):
