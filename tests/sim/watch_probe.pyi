@@ -1,6 +1,8 @@
 from dengine import Event
 from dengine._core.node.driver import Driver
 
+def apply_put(driver: Driver, key: bytes, value: bytes) -> None: ...
+
 class WatchProbe:
     """A non-blocking watcher that is polled for events and counts its wake-ups."""
 
