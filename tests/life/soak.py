@@ -189,8 +189,6 @@ def campaign(root, seconds):
             assert dict(mirrors[name].items()) == dict(db.items("value/1"))
             result[name] = {"values": writes, "locks": free + sum(locks), "watches": watches}
     result |= {" ".join(key): values for key, values in peaks.items()}
-    assert cycles, "the run is too short: the data never grew"
-    assert all(peaks["callers", "descriptors"]), "the run is too short: a third has no samples"
     return result | {"violations": growing(peaks)}
 
 
@@ -201,6 +199,8 @@ def main():
     with tempfile.TemporaryDirectory(prefix="dengine-soak-") as root:
         found = campaign(Path(root), 60 * options.minutes)
     print_result({"what": "peaks in each third of a soak test", **found})
+    assert found["cycles"], "the run is too short: the data never grew"
+    assert all(found["callers descriptors"]), "the run is too short: a third has no samples"
     return 1 if found["violations"] else 0
 
 
