@@ -145,9 +145,16 @@ def work(storage):
     while all(claim := storage.reserve()):
         done.append(int(claim[0][:4]))
         storage.ack(claim[1])
-queued = next(i for i in range(1000)
-              if not accepts(worker.enqueue, b"%4d" % i + os.urandom(100_000)))
-print(b"/queue/" in crashed.reserve()[1])
+queued = 0
+for _ in range(100):  # a snapshot may free some space again, just before the claim
+    queued = next(i for i in range(queued, 1000)
+                  if not accepts(worker.enqueue, b"%4d" % i + os.urandom(100_000)))
+    task, receipt = crashed.reserve()
+    if b"/queue/" in receipt:
+        break
+    done.append(int(task[:4]))
+    crashed.ack(receipt)
+print(b"/queue/" in receipt)
 work(worker)
 eventually("writes resume", lambda: accepts(worker.store.put, "k", "v"), 60)
 work(consumer())
