@@ -77,7 +77,7 @@ INLINE = (
 # them in 60 % of the time; `make guard` shows what that costs.
 COLD = set(
     """
-    base/kernel base/linux calls/history calls/leases calls/machines calls/tokens calls/watch
+    base/kernel calls/history calls/leases calls/machines calls/tokens calls/watch
     disk/budget disk/hard_state disk/preallocation disk/recovery http/access http/body http/headers
     inspect/reader node/change node/cluster_version node/control node/membership node/open
     node/renewals node/restore node/snapshots node/status raft/members snapshot/checkpoint

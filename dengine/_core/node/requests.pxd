@@ -94,7 +94,7 @@ cdef class Requests:
     cdef int leader_slot(self, uint64_t now_us) noexcept        # -1: no connected leader
     cdef bint replay_result(self, Waiter waiter) except -1
     cdef int replay_results(self, uint64_t now_us) except -1
-    cdef int admit(self, Waiter waiter) noexcept
+    cdef inline int admit(self, Waiter waiter) noexcept
     cdef bint has_next(self) noexcept
     cdef int propose_own(self, uint64_t now_us) except -1
     cdef bint is_fast_path(self) noexcept

@@ -154,7 +154,7 @@ cdef class Requests:
                 Py_DECREF(<object>self.core.writes.withdraw(sequence))
         return 0
 
-    cdef int admit(self, Waiter waiter) noexcept:
+    cdef inline int admit(self, Waiter waiter) noexcept:
         """Validate a write and set the cluster version that it needs. Return OK or an error Status.
 
         Every write passes through here in its final encoding, and is checked with the same decoder
