@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from typing import ParamSpec, TypeVar
 
 from dengine._system.threads import require_thread_memory
@@ -11,8 +12,18 @@ T = TypeVar("T")
 
 
 class Executor(ThreadPoolExecutor):
-    """Refuses work at a memory limit, where starting a thread could block the loop."""
+    """Does not grow at a memory limit, where starting a thread could block the loop."""
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        require_thread_memory()
+        if not self._threads:
+            require_thread_memory()
         return super().submit(fn, *args, **kwargs)
+
+    def _adjust_thread_count(self) -> None:
+        """Called by `submit` once the work is queued. There is no public hook for this."""
+        if not self._threads:
+            super()._adjust_thread_count()
+            return
+        with suppress(RuntimeError):  # an existing thread will do the work
+            require_thread_memory()
+            super()._adjust_thread_count()
