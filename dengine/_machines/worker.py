@@ -13,6 +13,7 @@ from collections.abc import Mapping
 
 from dengine._machines.async_runner import AsyncRunner
 from dengine._machines.base import Machine
+from dengine._system.threads import start_thread
 from dengine.errors import ConfigError
 
 
@@ -46,7 +47,7 @@ class Worker:
     def __init__(self, machines: Mapping[str, Machine]) -> None:
         self.loop = asyncio.new_event_loop()
         self.thread = threading.Thread(target=self.run, daemon=True, name="dengine-machines")
-        self.thread.start()
+        start_thread(self.thread)
 
         async def make() -> AsyncRunner:
             return AsyncRunner(machines)

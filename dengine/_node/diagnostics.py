@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from dengine._model.status_text import size
 from dengine._system.logs import LogRateLimiter, with_count
+from dengine._system.threads import start_thread
 
 if TYPE_CHECKING:
     from collections.abc import Hashable, Iterator
@@ -46,7 +47,7 @@ def opening(where: str) -> Iterator[None]:
     late.daemon = True
     late.name = "dengine-opening"
     with suppress(RuntimeError):  # out of threads: skip the warning
-        late.start()
+        start_thread(late)
     try:
         yield
     finally:

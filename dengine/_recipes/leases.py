@@ -28,6 +28,7 @@ from dengine._recipes.lease_state import (
     now,
 )
 from dengine._system.fork_hooks import check_fork, register
+from dengine._system.threads import start_thread
 from dengine.errors import (
     Error,
 )
@@ -175,7 +176,7 @@ class Renewer(RenewerRequests[Lease]):
     def _start(self, target: Callable[..., None], *args: object) -> None:
         thread = threading.Thread(target=target, args=args, name="dengine-leases", daemon=True)
         self._threads = [*filter(threading.Thread.is_alive, self._threads), thread]
-        thread.start()
+        start_thread(thread)
 
     def join(self) -> None:
         """Wait for the threads to exit, unless there are still leases to renew."""

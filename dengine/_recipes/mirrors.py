@@ -20,6 +20,7 @@ from dengine import errors
 from dengine._model.types import Change, Event, public
 from dengine._recipes.interfaces import AsyncWatch, Watch
 from dengine._recipes.sets import TextSet
+from dengine._system.threads import start_thread
 
 if TYPE_CHECKING:
     import asyncio
@@ -241,7 +242,7 @@ class Mirror(BaseMirror):
             name="dengine-mirror",
             args=(reference, read, watch, self._watch),
         )
-        self._thread.start()
+        start_thread(self._thread)
 
     def wait(self, revision: int, timeout: float | None = None) -> None:
         """Block until the mirror reflects `revision`, such as the one that a write returned.

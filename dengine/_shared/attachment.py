@@ -35,6 +35,7 @@ from dengine._system.exit_hooks import after_exit_handlers
 from dengine._system.fork_hooks import check_fork, register, registered
 from dengine._system.limits import inherited_limits
 from dengine._system.stdio import hold
+from dengine._system.threads import start_thread
 from dengine.config import Config
 from dengine.errors import (
     ArgumentError,
@@ -452,7 +453,7 @@ def in_thread(
         with suppress(RuntimeError):  # the loop is closed
             loop.call_soon_threadsafe(done, *outcome)
 
-    threading.Thread(target=run, name="dengine-attach", daemon=True).start()
+    start_thread(threading.Thread(target=run, name="dengine-attach", daemon=True))
 
 
 def _at_exit() -> None:

@@ -30,6 +30,7 @@ from dengine._system.files import Files
 from dengine._system.fork_hooks import call_after_fork
 from dengine._system.ownership import owner_of
 from dengine._system.stdio import hold
+from dengine._system.threads import start_thread
 from dengine.errors import ConfigError, Error, StorageError
 
 HELPER = "dengine._server.helper"
@@ -175,7 +176,7 @@ def reap_if_adopted(pid: int) -> None:
 
     if is_running():
         with suppress(RuntimeError):  # out of threads, or the interpreter is exiting
-            threading.Thread(target=wait, name="dengine-reaper", daemon=True).start()
+            start_thread(threading.Thread(target=wait, name="dengine-reaper", daemon=True))
 
 
 def spawn(directory: str, channel: int) -> int:

@@ -6,6 +6,7 @@ ports and connections that it inherits, so the parent can exit and restart in th
 
 from __future__ import annotations
 
+import errno
 import os
 import signal
 import threading
@@ -16,6 +17,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from dengine._system.backend import PORTABLE
+from dengine._system.threads import start_thread
 
 TIMEOUT_S = 600.0  # a child that takes longer is killed
 POLL_S = 0.005  # interval between checks whether a child has exited
@@ -77,7 +79,7 @@ WAIT_NO_REAP = os.WEXITED | os.WNOWAIT
 def fork(work: Callable[[], bytes], done: Done) -> Child:
     """Run `work` in a child process, then call `done(result, error)` in a new thread.
 
-    On failure, `result` is None and `error` says why. Raises OSError if the fork itself fails.
+    On failure, `result` is None and `error` says why. Raises OSError if either cannot be started.
     """
     # Python warns about locks held by other threads, but the child only takes the interpreter's
     # own. The application may have put an "error" filter first, with which Python 3.15 raises.
@@ -98,9 +100,16 @@ def fork(work: Callable[[], bytes], done: Done) -> Child:
             os._exit(0)
     os.close(target)
     child = PolledChild(pid) if PORTABLE else Child(pid)
-    threading.Thread(
+    thread = threading.Thread(
         target=collect, args=(child, source, done), daemon=True, name="dengine-child"
-    ).start()
+    )
+    try:
+        start_thread(thread)
+    except RuntimeError as error:
+        os.close(source)
+        child.end()
+        child.wait()
+        raise OSError(errno.EAGAIN, str(error)) from None
     return child
 
 
@@ -152,10 +161,10 @@ def collect(child: Child, source: int, done: Done) -> None:
     why = "its process was killed, possibly for lack of memory"
     timer = threading.Timer(TIMEOUT_S, child.end)
     timer.daemon = True
-    timer.start()
     try:
         pieces = []
         with open(source, "rb", buffering=0) as pipe:
+            start_thread(timer)
             head = pipe.read(SIZE)
             while piece := pipe.read(CHUNK):
                 pieces.append(piece)
@@ -164,7 +173,8 @@ def collect(child: Child, source: int, done: Done) -> None:
             why = data.decode(errors="replace")
         elif head == len(data).to_bytes(SIZE, "little"):
             result = data
-    except (MemoryError, OSError) as error:
+    except (MemoryError, OSError, RuntimeError) as error:
+        child.end()
         why = f"its result could not be read: {error!r}"
     finally:
         timer.cancel()

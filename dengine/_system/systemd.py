@@ -21,6 +21,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from dengine._system.logs import LogRateLimiter, with_count
+from dengine._system.threads import start_thread
 
 if TYPE_CHECKING:
     import asyncio
@@ -53,7 +54,7 @@ class Systemd:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         if timeout_us.isdecimal() and process in ("", str(os.getpid())):
             self._feed_s = int(timeout_us) / 2e6
-        threading.Thread(target=self._extend, name="dengine-systemd", daemon=True).start()
+        start_thread(threading.Thread(target=self._extend, name="dengine-systemd", daemon=True))
 
     def _extend(self) -> None:
         """Keep extending the start timeout, from a thread because recovery blocks the loop.

@@ -1,6 +1,7 @@
 """Starts threads in a process that may have reached a memory limit (`ulimit -v` or `-d`)."""
 
 import mmap
+import sys
 import threading
 
 FIRST_FRAMES_BYTES = 2 << 20  # more than Python allocates before a thread reports its start
@@ -18,6 +19,8 @@ def require_thread_memory() -> None:
     A new thread can reuse the stack of an earlier one, and then find no memory for its first frame.
     `Thread.start` would wait for it for ever.
     """
+    if sys.platform != "linux":
+        return
     try:
         # ACCESS_COPY makes the mapping private. A shared one does not count against `ulimit -d`.
         mmap.mmap(-1, FIRST_FRAMES_BYTES, access=mmap.ACCESS_COPY).close()

@@ -16,6 +16,7 @@ from click.core import ParameterSource
 from dengine import errors
 from dengine._model.names import ADMIN_TOKEN_FILE, SOCKET_FILE, TOKEN, TOKEN_FILE
 from dengine._model.without_core import require_core
+from dengine._system.threads import start_thread
 from dengine.cli.output import print_error
 
 if TYPE_CHECKING:
@@ -109,7 +110,7 @@ def with_directory(command: Callable[..., None], access: Access) -> Callable[...
             token = os.path.join(directory, ADMIN_TOKEN_FILE)
             if os.path.exists(token) and not has_token:
                 os.environ[TOKEN_FILE] = token
-            threading.Thread(target=keep_running, args=(store,), daemon=True).start()
+            start_thread(threading.Thread(target=keep_running, args=(store,), daemon=True))
             socket = os.path.join(os.path.abspath(directory), SOCKET_FILE)
             return command(endpoint=f"unix:{socket}", **arguments)
 

@@ -15,6 +15,7 @@ from dengine import errors
 from dengine._model.arguments import CONSISTENCIES
 from dengine._model.compat import merge_conditions
 from dengine._system import stdio
+from dengine._system.threads import start_thread
 from dengine.cli.arguments import SECONDS, TextCommand, bytes_of
 from dengine.cli.attach import Access, with_directory
 from dengine.cli.output import print_error, standard_output
@@ -174,7 +175,7 @@ def open_client(endpoint: str, timeout: float, *, write: bool, slow: str = "") -
     waiting.daemon = True
     with Client(endpoint, timeout) as client:
         if sys.stderr is not None and sys.stderr.isatty():
-            waiting.start()
+            start_thread(waiting)
         try:
             yield client
         except KeyboardInterrupt:

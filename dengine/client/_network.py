@@ -64,11 +64,14 @@ class Lookup:
             raise RuntimeError("the interpreter is exiting")
         import threading
 
+        from dengine._system.threads import start_thread
+
         stdio.hold()
         self.done, self.notify = (end.detach() for end in socket.socketpair())
-        threading.Thread(
+        thread = threading.Thread(
             target=self.run, args=(host, port, names, report), name="dengine-name", daemon=True
-        ).start()
+        )
+        start_thread(thread)
 
     def __del__(self) -> None:
         if self.done >= 0:

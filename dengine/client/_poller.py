@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 
 from dengine._system.fork_hooks import call_after_fork
 from dengine._system.readiness import wait
+from dengine._system.threads import start_thread
 
 MAX_SOCKETS = 500  # per thread; Python's select takes at most 512 on Windows
 IDLE_S = 5.0  # a thread ends after this time without work
@@ -55,7 +56,7 @@ class Poller:
         self.sockets = 0  # of all waiters
         self.is_woken = False  # a byte is on its way to `receiver`
         self.receiver, self.sender = socket.socketpair()
-        threading.Thread(target=self.run, name="dengine-poller", daemon=True).start()
+        start_thread(threading.Thread(target=self.run, name="dengine-poller", daemon=True))
         _pollers.append(self)
 
     def add(self, waiter: Waiter) -> None:

@@ -21,6 +21,7 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LE
 from django.core.exceptions import ImproperlyConfigured
 
 from dengine._connect import Url, parse
+from dengine._system.threads import start_thread
 from dengine._values.codecs import Codec
 from dengine.cache import MAX_BYTES
 from dengine.contrib._backend import connection_to, segment, warn_once
@@ -97,7 +98,7 @@ class DengineCache(CacheBackend, BaseCache):
                     target=self._wait_for_store, name="dengine-cache-probe", daemon=True
                 )
                 _probes[self.url] = os.getpid(), probe
-                probe.start()
+                start_thread(probe)
         return result
 
     def _wait_for_store(self) -> None:

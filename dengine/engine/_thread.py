@@ -25,6 +25,7 @@ from dengine._system import logs
 from dengine._system.exit_hooks import after_exit_handlers
 from dengine._system.fork_hooks import check_all, check_fork, register
 from dengine._system.stdio import hold
+from dengine._system.threads import start_thread
 from dengine.errors import CLOSED, ClosedError, ConfigError, LockedError
 
 if TYPE_CHECKING:
@@ -101,7 +102,7 @@ class EngineThread:
                 target=self._run, daemon=True, name=f"dengine-n{self._config.cluster.node_id}"
             )
             try:
-                thread.start()
+                start_thread(thread)
             except RuntimeError as error:  # out of threads
                 _resolve(self._ready, error)
                 self._mark_ended()

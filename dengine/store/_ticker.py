@@ -10,6 +10,7 @@ from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING
 
 from dengine._core.calls.leases import is_expiring
+from dengine._system.threads import start_thread
 
 if TYPE_CHECKING:
     from dengine._core.calls.store import LocalStore
@@ -32,7 +33,7 @@ class Ticker:
             daemon=True,
             args=(weakref.ref(store), downtime, self._stop),
         )
-        self._thread.start()
+        start_thread(self._thread)
 
     def end(self) -> None:
         """Stop the thread and wait for it to exit."""

@@ -7,6 +7,8 @@ import socket
 import threading
 from typing import Any
 
+import pytest
+
 from dengine._system import fork
 
 WAIT_S = 10.0
@@ -57,3 +59,25 @@ def test_child_can_be_killed() -> None:
     assert finished.wait(WAIT_S)
     assert found[0][0] is None
     child.end()  # must not kill a reused pid
+
+
+def refuse_thread(thread):
+    raise RuntimeError("can't start new thread")
+
+
+def test_child_is_ended_if_no_thread_can_collect_its_result(monkeypatch) -> None:
+    pids = []
+    real_fork = os.fork
+    monkeypatch.setattr(os, "fork", lambda: pids.append(real_fork()) or pids[-1])
+    monkeypatch.setattr(threading.Thread, "start", refuse_thread)
+    with pytest.raises(OSError, match="can't start new thread"):
+        result(lambda: bytes(5_000_000))
+    with pytest.raises(ChildProcessError):
+        os.waitpid(pids[0], os.WNOHANG)
+
+
+def test_failure_is_reported_if_the_timer_cannot_start(monkeypatch) -> None:
+    monkeypatch.setattr(threading.Timer, "start", refuse_thread)
+    data, error = result(lambda: bytes(5_000_000))
+    assert data is None
+    assert "can't start new thread" in error

@@ -11,9 +11,10 @@ PROGRAM = """
 import os, resource, threading, time
 from dengine._server.executor import Executor
 from dengine._system.threads import start_thread
+%s
 start_thread(first := threading.Thread(target=int))
 first.join()
-while len(os.listdir("/proc/self/task")) > 1:  # until its stack can be reused
+while os.path.exists(f"/proc/self/task/{first.native_id}"):  # until its stack can be reused
     time.sleep(0.01)
 second, pool = threading.Thread(target=int), Executor()
 size = int(open("/proc/self/status").read().split("%s:")[1].split()[0]) << 10
@@ -28,5 +29,27 @@ except RuntimeError as error:
 @pytest.mark.parametrize("start", ["start_thread(second)", "pool.submit(int)"])
 @pytest.mark.parametrize(("usage", "limit"), [("VmSize", "RLIMIT_AS"), ("VmData", "RLIMIT_DATA")])
 def test_thread_without_memory_for_its_first_frame_is_refused(usage, limit, start):
-    program = PROGRAM % (usage, limit, start)
+    program = PROGRAM % ("", usage, limit, start)
     assert finish(child(program)) == (0, "can't start new thread: out of memory\n", "")
+
+
+def test_pool_keeps_working_with_the_thread_that_it_has():
+    setup = "used = Executor(); used.submit(int).result()"
+    program = PROGRAM % (setup, "VmData", "RLIMIT_DATA", "print(used.submit(int).result())")
+    assert finish(child(program)) == (0, "0\n", "")
+
+
+@pytest.mark.parametrize("call", ["store.mirror('a')", "store.lock('a').__enter__()"])
+def test_call_that_needs_a_thread_fails_instead_of_hanging(tmp_path, call):
+    setup = f"""
+import dengine._recipes.locks, dengine._recipes.mirrors
+store = dengine.open({str(tmp_path)!r})
+store.put("k", "v", ttl=60)
+"""
+    check = """
+resource.setrlimit(resource.RLIMIT_DATA, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
+with store.lock("a", timeout=0):
+    print("free")
+"""
+    program = PROGRAM % (setup, "VmData", "RLIMIT_DATA", call) + check
+    assert finish(child(program)) == (0, "can't start new thread: out of memory\nfree\n", "")

@@ -20,6 +20,7 @@ from opentelemetry.util.types import AttributeValue
 
 from dengine._server.route_table import template_of
 from dengine._system.logs import LogRateLimiter, with_count
+from dengine._system.threads import start_thread
 from dengine.version import VERSION
 
 CLOSE_S = 2.0
@@ -58,7 +59,7 @@ class Provider:
         """Flush the remaining spans, waiting at most CLOSE_S for an unreachable collector."""
         if self.own is not None:
             last = threading.Thread(target=self.own.shutdown, name="dengine-spans", daemon=True)
-            last.start()
+            start_thread(last)
             last.join(CLOSE_S)
 
 
