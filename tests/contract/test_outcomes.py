@@ -175,6 +175,7 @@ def test_client_raises_the_error_of_the_row(peer: Peer, name: str) -> None:
     assert not isinstance(raised.value, errors.OutcomeUnknownError)
 
 
+@pytest.mark.usefixtures("client_clock")
 @pytest.mark.parametrize("name", FAILURES)
 def test_client_retries_only_if_the_row_allows_it(peer: Peer, name: str) -> None:
     row = OUTCOMES[name]
