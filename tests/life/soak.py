@@ -8,10 +8,14 @@ the nodes must return memory and disk space. Usage is sampled in between, while 
 
 The peaks of memory, disk space and descriptors in the last third of the run must be those of the
 second third. The first third is for logs and histories to fill, which takes several minutes.
+
+Run it on an idle machine. Peaks include memory that is free but not yet returned, so they vary with
+timing. The lowest memory of each third is printed too: a leak raises both.
 """
 
 import argparse
 import itertools
+import math
 import os
 import random
 import tempfile
@@ -129,16 +133,19 @@ def has_shrunk(node, before):
 
 
 def sample(users, callers, seconds, resize):
-    """Return the peaks of each third of the time, and the number of calls of `resize`.
+    """Return the peaks and the lowest memory of each third, and the number of calls of `resize`.
 
     Stop if a caller fails.
     """
     peaks = defaultdict(lambda: [0, 0, 0])
+    lowest = defaultdict(lambda: [math.inf] * 3)
     began = small_since = time.monotonic()
     cycles = 0
     while (third := int(3 * (time.monotonic() - began) / seconds)) < 3:
         for name, user in users.items():
-            for kind, value in usage(*user).items():
+            used = usage(*user)
+            lowest[name][third] = min(lowest[name][third], used["memory MiB"])
+            for kind, value in used.items():
                 peaks[name, kind][third] = max(peaks[name, kind][third], value)
         for failed in wait(callers, SAMPLE_S, FIRST_EXCEPTION).done:
             failed.result()
@@ -147,7 +154,7 @@ def sample(users, callers, seconds, resize):
             cycles += 1
             time.sleep(SETTLE_S)
             small_since = time.monotonic()
-    return peaks, cycles
+    return peaks, lowest, cycles
 
 
 def campaign(root, seconds):
@@ -179,7 +186,8 @@ def campaign(root, seconds):
             grow_and_shrink(stores["cluster"], [users[f"node {node.id}"] for node in nodes], cycle)
             grow_and_shrink(stores["shared"], [users["helper"]], cycle)
 
-        peaks, cycles = sample(users, [*itertools.chain(*running.values())], seconds, resize)
+        callers = [*itertools.chain(*running.values())]
+        peaks, lowest, cycles = sample(users, callers, seconds, resize)
         stop.set()
         result = {"minutes": seconds / 60, "cycles": cycles}
         for name, db in stores.items():
@@ -189,6 +197,7 @@ def campaign(root, seconds):
             assert dict(mirrors[name].items()) == dict(db.items("value/1"))
             result[name] = {"values": writes, "locks": free + sum(locks), "watches": watches}
     result |= {" ".join(key): values for key, values in peaks.items()}
+    result |= {f"{name} lowest MiB": values for name, values in lowest.items()}
     return result | {"violations": growing(peaks)}
 
 
