@@ -31,10 +31,10 @@ class IdlePeriod:
         self.random = random.Random(f"{plan.seed}, idle")
         self.until_us = cluster.now_us + plan.idle_ms * MS
         self.rate = 1 / (1 + (plan.drift_ppm or DEFAULT_DRIFT_PPM) / 1e6)  # of real to node time
-        self.retention_ms = plan.options["idempotency_retention_ms"]
+        self.kept_us = (plan.options["idempotency_retention_ms"] - TICK_MS - 1) * MS * self.rate
         self.earliest_end_us: dict[int, float] = {}  # by lease
         self.seen: dict[tuple[int, int], set[int]] = {}  # leases, by node and its generation
-        self.retries: list[tuple[Any, Any, float]] = []  # first attempt, retry, end of retention
+        self.retries: list[tuple[Any, Any]] = []  # first attempt, retry
         self.requests = 0
 
     def run(self) -> None:
@@ -68,17 +68,16 @@ class IdlePeriod:
         """Write with an Idempotency-Key, and retry shortly before its result may be dropped."""
         c, self.requests = self.cluster, self.requests + 1
         name = b"idle%d" % self.requests
-        kept_us = (self.retention_ms - TICK_MS - 1) * MS * self.rate
 
         def put(node: int) -> Any:
             return c.put(node, b"idle", name, idempotency=name, repeated=True)
 
         def retry(first: Any) -> None:
             if c.now_us < self.until_us and (node := self.node()) >= 0:
-                self.retries.append((first, put(node), first.began_us + kept_us))
+                self.retries.append((first, put(node)))
 
         if (node := self.node()) >= 0:
-            c.at(int(kept_us) - RETRY_MARGIN_MS * MS, partial(retry, put(node)))
+            c.at(int(self.kept_us) - RETRY_MARGIN_MS * MS, partial(retry, put(node)))
 
     def change_leader(self) -> None:
         c, leader = self.cluster, self.cluster.leader()
@@ -107,11 +106,18 @@ class IdlePeriod:
             self.seen[node.index, node.life] = present
 
     def check_retries(self) -> None:
-        for first, retry, kept_until_us in self.retries:
-            if first.status == retry.status == OK and retry.ended_us < kept_until_us:
+        """A retry can overtake the first attempt, so go by the order in which they were applied.
+
+        These writes may wait for longer than the retention. A real node's HTTP server prevents
+        that; see tests/http/test_late.py.
+        """
+        for attempts in self.retries:
+            earlier, later = sorted(attempts, key=lambda attempt: attempt.revision)
+            is_retained = later.ended_us < earlier.began_us + self.kept_us
+            if earlier.status == later.status == OK and is_retained:
                 self.cluster.count("idle: late retry")
-                if retry.revision != first.revision:
-                    raise Violation(f"{first!r} is applied again within the retention: {retry!r}")
+                if later.revision != earlier.revision:
+                    raise Violation(f"{earlier!r} is applied again within the retention: {later!r}")
 
     def revoke_all(self) -> None:
         """Leave no lease behind, since the run ends by waiting for all of them to expire."""
