@@ -51,6 +51,24 @@ def test_possibly_stale_write_reaches_no_handler() -> None:
     serving(test, late_ms=400, idle_timeout_ms=800)
 
 
+def test_write_waits_for_a_leader_only_until_it_is_stale() -> None:
+    async def timeout_ms(server: Server, write: bytes) -> int:
+        async with server.client() as client:
+            client.send(write)
+            await server.eventually(lambda: server.driver.submitted == 1)
+            [timeout] = server.driver.timeouts_ms
+            server.driver.release()
+            assert (await client.response()).status == 200
+        return timeout
+
+    async def test(server: Server) -> None:
+        server.driver.hold = True
+        assert 0 < await timeout_ms(server, KEYED) <= 18_000
+        assert await timeout_ms(server, PLAIN) == 60_000
+
+    serving(test, late_ms=18_000, request_timeout_us=60_000_000)
+
+
 def test_write_without_a_key_is_never_stale() -> None:
     async def test(server: Server) -> None:
         async with server.client() as client:

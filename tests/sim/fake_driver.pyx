@@ -81,6 +81,12 @@ cdef class FakeDriver(Driver):
         return len(self.waiting)
 
     @property
+    def timeouts_ms(self) -> list:
+        """How long each pending request may wait."""
+        cdef Waiter waiter
+        return [(waiter.deadline_us - waiter.begun_us) // 1000 for waiter in self.waiting]
+
+    @property
     def revision(self) -> int:
         return self.kv.revision
 
