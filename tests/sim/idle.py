@@ -12,6 +12,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from dengine._server.http.idempotency import safe_timeouts
 from tests.sim.checks import Violation
 from tests.sim.history import OK
 from tests.sim.plan import MS, Plan
@@ -21,6 +22,7 @@ TTLS_MS = (100, 300, 1000, 2500, 8000, 25_000, 600_000, DAY_MS)
 POLL_US = 20 * MS
 TICK_MS = 100  # a result is kept from the last tick, which may be this old
 RETRY_MARGIN_MS = 40  # for the retry's own commit
+REQUEST_TIMEOUT_MS = 5000
 DEFAULT_DRIFT_PPM = 10_000
 FIRST_ID = 1 << 40  # above the IDs of the locks' leases
 
@@ -31,10 +33,10 @@ class IdlePeriod:
         self.random = random.Random(f"{plan.seed}, idle")
         self.until_us = cluster.now_us + plan.idle_ms * MS
         self.rate = 1 / (1 + (plan.drift_ppm or DEFAULT_DRIFT_PPM) / 1e6)  # of real to node time
-        self.kept_us = (plan.options["idempotency_retention_ms"] - TICK_MS - 1) * MS * self.rate
+        self.retention_ms = plan.options["idempotency_retention_ms"]
         self.earliest_end_us: dict[int, float] = {}  # by lease
         self.seen: dict[tuple[int, int], set[int]] = {}  # leases, by node and its generation
-        self.retries: list[tuple[Any, Any]] = []  # first attempt, retry
+        self.retries: list[tuple[Any, Any, float]] = []  # first attempt, retry, end of retention
         self.requests = 0
 
     def run(self) -> None:
@@ -68,16 +70,21 @@ class IdlePeriod:
         """Write with an Idempotency-Key, and retry shortly before its result may be dropped."""
         c, self.requests = self.cluster, self.requests + 1
         name = b"idle%d" % self.requests
+        kept_us = (self.retention_ms - TICK_MS - 1) * MS * self.rate
+        # As on a real node, an attempt must not wait until another one's result has expired.
+        timeout_us = min(REQUEST_TIMEOUT_MS, safe_timeouts(0, self.retention_ms).late) * MS
 
         def put(node: int) -> Any:
-            return c.put(node, b"idle", name, idempotency=name, repeated=True)
+            return c.put(
+                node, b"idle", name, timeout_us=timeout_us, idempotency=name, repeated=True
+            )
 
         def retry(first: Any) -> None:
             if c.now_us < self.until_us and (node := self.node()) >= 0:
-                self.retries.append((first, put(node)))
+                self.retries.append((first, put(node), first.began_us + kept_us))
 
         if (node := self.node()) >= 0:
-            c.at(int(self.kept_us) - RETRY_MARGIN_MS * MS, partial(retry, put(node)))
+            c.at(int(kept_us) - RETRY_MARGIN_MS * MS, partial(retry, put(node)))
 
     def change_leader(self) -> None:
         c, leader = self.cluster, self.cluster.leader()
@@ -106,18 +113,11 @@ class IdlePeriod:
             self.seen[node.index, node.life] = present
 
     def check_retries(self) -> None:
-        """A retry can overtake the first attempt, so go by the order in which they were applied.
-
-        These writes may wait for longer than the retention. A real node's HTTP server prevents
-        that; see tests/http/test_late.py.
-        """
-        for attempts in self.retries:
-            earlier, later = sorted(attempts, key=lambda attempt: attempt.revision)
-            is_retained = later.ended_us < earlier.began_us + self.kept_us
-            if earlier.status == later.status == OK and is_retained:
+        for first, retry, kept_until_us in self.retries:
+            if first.status == retry.status == OK and retry.ended_us < kept_until_us:
                 self.cluster.count("idle: late retry")
-                if later.revision != earlier.revision:
-                    raise Violation(f"{earlier!r} is applied again within the retention: {later!r}")
+                if retry.revision != first.revision:
+                    raise Violation(f"{first!r} is applied again within the retention: {retry!r}")
 
     def revoke_all(self) -> None:
         """Leave no lease behind, since the run ends by waiting for all of them to expire."""
