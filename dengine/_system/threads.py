@@ -24,5 +24,7 @@ def require_thread_memory() -> None:
     try:
         # ACCESS_COPY makes the mapping private. A shared one does not count against `ulimit -d`.
         mmap.mmap(-1, FIRST_FRAMES_BYTES, access=mmap.ACCESS_COPY).close()
-    except (OSError, MemoryError):
+    except (OSError, MemoryError) as error:
+        if isinstance(error, OSError) and error.errno is None:
+            raise  # from a signal handler, such as the TimeoutError of a time limit
         raise RuntimeError("can't start new thread: out of memory") from None

@@ -16,7 +16,9 @@ from itertools import count
 import pytest
 
 import dengine
+from dengine._system.threads import require_thread_memory
 from tests.contract.bank import Bank, Payment
+from tests.support.cluster import eventually
 from tests.support.interrupts import runs_handlers
 
 pytestmark = pytest.mark.filterwarnings(
@@ -188,6 +190,15 @@ def test_every_point_of_a_search_for_the_leader(db, kind):
     free_abandoned_sockets(db)
 
 
+@pytest.mark.parametrize("kind", [KeyboardInterrupt, TimeoutError, OSError])
+def test_every_point_of_the_memory_check_for_a_thread(kind):
+    """Calls seldom start a thread, since they keep the one that the first call has started."""
+    for point in count():
+        if not interrupt(require_thread_memory, point, kind("time is up")):
+            break
+    assert point
+
+
 @pytest.mark.parametrize("db", BLOCKING, indirect=True)
 @pytest.mark.long
 def test_an_interrupted_iterator_skips_no_page(db):
@@ -219,6 +230,20 @@ def test_an_interrupted_close_unlocks_the_directory(tmp_path, kind):
         if not is_interrupted:
             break
     assert point > 20
+
+
+@pytest.mark.parametrize("kind", [KeyboardInterrupt, TimeoutError])
+@pytest.mark.long
+def test_keys_expire_after_an_interrupted_start_of_the_expiry_thread(tmp_path, kind):
+    with dengine.open(tmp_path / "first") as store:
+        store.put("a", "1", ttl=600)  # imports what it needs
+    for point in count():
+        with dengine.open(tmp_path / str(point), strategy="MemFirst") as store:
+            if not interrupt(lambda: store.put("a", "1", ttl=600), point, kind()):
+                break
+            store.put("b", "1", ttl=0.1)
+            eventually("the key expires", lambda: "b" not in store, 10)
+    assert point > 5
 
 
 @pytest.mark.parametrize("db", BLOCKING, indirect=True)
