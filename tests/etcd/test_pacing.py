@@ -36,6 +36,24 @@ def test_burst_is_spread_over_iterations(monkeypatch: pytest.MonkeyPatch) -> Non
     assert max(done.values()) <= 8
 
 
+def test_postponed_tasks_run_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise some would starve for as long as the backlog lasts."""
+    now, order = 1.0, []
+    monkeypatch.setattr(pacing, "monotonic", lambda: now)
+
+    async def work(number: int) -> None:
+        nonlocal now
+        await pacing.pace()
+        now += 0.01
+        order.append(number)
+
+    async def main() -> None:
+        await asyncio.gather(*map(work, range(1000)))
+
+    uvloop.run(main())
+    assert order == list(range(1000))
+
+
 def test_cancelled_waiters_do_not_keep_slots() -> None:
     async def main() -> None:
         slots, entered = pacing.Slots(1), []

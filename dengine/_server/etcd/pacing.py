@@ -18,6 +18,7 @@ class Iteration:
     def __init__(self) -> None:
         self.started = 0.0  # when `is_late` was first called in it; else 0
         self.postponed: deque[asyncio.Future[bool]] = deque()
+        self.postponed_again: list[asyncio.Future[bool]] = []  # they keep their places in front
 
     def is_late(self, loop: asyncio.AbstractEventLoop) -> bool:
         """Return whether this iteration has taken too long."""
@@ -33,6 +34,9 @@ class Iteration:
     def end(self, loop: asyncio.AbstractEventLoop) -> None:
         """Resume some tasks. The first continues in any case, so that all do eventually."""
         self.started = 0.0
+        if self.postponed_again:
+            self.postponed.extendleft(reversed(self.postponed_again))
+            self.postponed_again.clear()
         for number in range(min(RESUMED, len(self.postponed))):
             if not (waiter := self.postponed.popleft()).done():
                 waiter.set_result(number == 0)
@@ -57,8 +61,8 @@ async def pace() -> None:
     again = False
     while is_late(loop):
         waiter = loop.create_future()
-        if again:  # it keeps its place
-            iterations[loop].postponed.appendleft(waiter)
+        if again:
+            iterations[loop].postponed_again.append(waiter)
         else:
             iterations[loop].postponed.append(waiter)
         if await waiter:
