@@ -229,6 +229,8 @@ def test_unread_responses_are_limited_in_total(node: Gateways, channel: Channel)
         channel.pump()
     assert channel("Status").leader == 1
     assert node.metrics(1)["grpc_unsent_bytes"] < 130 * MIB
+    # Calls can overtake each other. Those without a response wait for the memory of the others.
+    streams.sort(key=lambda stream: not stream.headers)
     assert {stream.result().count for stream in streams} == {1}
 
 
