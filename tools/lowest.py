@@ -5,7 +5,7 @@ import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-OPTIONAL = ("pydantic", "attrs")  # dengine uses them if a program does
+OPTIONAL = ("pydantic", "sqlmodel", "attrs")  # dengine uses them if a program does
 
 
 def main() -> None:
