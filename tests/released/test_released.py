@@ -75,12 +75,17 @@ def agree(found: Known, left: Known) -> bool:
 
 
 # ------------------------------------------------------------------------------ always run
-def test_public_surface_is_preserved(commit: str) -> None:
-    """Settings, commands, options, functions and errors may be added, but never removed."""
-    before = json.loads(SURFACES[commit].read_text())
+@pytest.fixture(scope="module")
+def current_surface() -> str:
     done = versions.run(versions.THIS, HERE / "surface.py")
     assert done.returncode == 0, done.stderr
-    now = json.loads(done.stdout)
+    return done.stdout
+
+
+def test_public_surface_is_preserved(commit: str, current_surface: str) -> None:
+    """Settings, commands, options, functions and errors may be added, but never removed."""
+    before = json.loads(SURFACES[commit].read_text())
+    now = json.loads(current_surface)
     assert set(before["names"]) <= set(now["names"])
     for name, kinds in before["errors"].items():
         assert set(kinds) <= set(now["errors"][name]), name
