@@ -109,9 +109,9 @@ def opened(variant, request, directory):
             yield Blocking(inner, loop)
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="package")
 def served(request, tmp_path_factory):
-    """Return the directory of a shared variant. Its helper process runs for a whole test file."""
+    """Return the directory of a shared variant. Its helper process runs for the whole package."""
 
     @cache
     def directory_of(variant):

@@ -80,7 +80,7 @@ def test_threads_that_share_an_iterator_get_each_item_once(db, request):
 def url(request, served):
     directory = served("Store-shared")
     with dengine.connect(directory) as store:
-        store.clear()
+        store.delete_range(start=b"\0")
         fill(store, KEYS)
     return directory if request.param == "directory" else f"unix:{directory}/socket"
 
