@@ -246,10 +246,9 @@ def test_fuzzed_transaction_is_refused_or_harmless() -> None:
 # -------------------------------------------------------------------------------------- limits
 @pytest.fixture
 def many(tmp_path: Path) -> Iterator[Store]:
-    """A store with 10,001 keys that start with "m", and 17 values of 2,100,000 bytes."""
+    """A store with 10,001 keys that start with "m"."""
     with dengine.open(tmp_path / "s", strategy="MemFirst") as store:
         store.update({f"m{i:05}": "1" for i in range(10_001)})
-        store.update({f"large{i:02}": bytes(2_100_000) for i in range(17)})
         yield store
 
 
@@ -314,6 +313,7 @@ def test_keys_put_earlier_count_towards_the_scan_limit(many: Store) -> None:
 
 
 def test_limit_on_result_size(many: Store) -> None:
+    many.update({f"large{i:02}": bytes(2_100_000) for i in range(17)})
     sixteen = {"items": {"prefix": "large", "limit": 16}}
     assert len(many.txn(then=[sixteen]).results[0]) == 16  # type: ignore[index]
     refused(many, TooLargeError, [{"items": {"prefix": "large"}}])
