@@ -183,14 +183,17 @@ def _forget_credentials() -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True, scope="module")
-def _collect_garbage() -> Iterator[None]:
+def _collect_garbage(request: pytest.FixtureRequest) -> Iterator[None]:
     """Free simulated clusters, which are reference cycles, after each test file.
 
     Their disks reserve gigabytes of address space, which Linux merges into one mapping. Once that
     mapping is larger than the machine's memory, os.fork() fails with ENOMEM.
+
+    Few tests outside tests/core simulate anything. There, the young generations are enough, which
+    saves scanning the reports of all earlier tests.
     """
     yield
-    gc.collect()
+    gc.collect(2 if request.node.nodeid.startswith("tests/core/") else 1)
 
 
 def pytest_sessionstart() -> None:
