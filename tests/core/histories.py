@@ -202,12 +202,14 @@ class History:
 
     def check_watermarks(self) -> None:
         """Assert that every durable sync watermark points to a durable record."""
-        names = self.disk.names("log")
-        for name in names:
-            for _, epoch, offset, index, term, _, crc in marks(self.disk.durable(f"log/{name}")):
-                if f"{epoch:016x}.seg" in names:
-                    data = self.disk.durable(f"log/{epoch:016x}.seg")
-                    assert chain(data)[offset] == (index, term, crc)
+        segments = {name: self.disk.durable(f"log/{name}") for name in self.disk.names("log")}
+        chains = {}
+        for data in segments.values():
+            for _, epoch, offset, index, term, _, crc in marks(data):
+                if (name := f"{epoch:016x}.seg") in segments:
+                    if name not in chains:
+                        chains[name] = chain(segments[name])
+                    assert chains[name][offset] == (index, term, crc)
 
     def check_not_overwritten(self) -> None:
         """Assert that no recovered record is overwritten while its segment file exists."""
