@@ -6,11 +6,12 @@ One seed decides everything. Nodes share their data, as consensus is not under t
 import errno
 import heapq
 import itertools
-import json
 import random
 import socket
 from collections import Counter
 from functools import partial
+
+import msgspec
 
 from dengine.client._network import Network
 
@@ -22,7 +23,7 @@ FAULTS = ("dead", "frozen", "slow", "lossy", "no leader", "unknown", "full", "bu
 
 
 def response(status, body, **headers):
-    body = body if isinstance(body, bytes) else json.dumps(body, separators=",:").encode()
+    body = body if isinstance(body, bytes) else msgspec.json.encode(body)
     lines = "".join(f"{name.replace('_', '-')}: {value}\r\n" for name, value in headers.items())
     return f"HTTP/1.1 {status} X\r\n{lines}Content-Length: {len(body)}\r\n\r\n".encode() + body
 
@@ -75,7 +76,7 @@ class Node:
             body = {"revision": int(number)} if method == "PUT" else number.encode()
             if path == "/txn":
                 cluster.transactions += 1
-                reads = json.loads(request.partition(b"\r\n\r\n")[2])["then"]
+                reads = msgspec.json.decode(request.partition(b"\r\n\r\n")[2])["then"]
                 body = {"results": [{"value": each["get"]["key"]} for each in reads]}
             result = response(200, body, Dengine_Revision=1)
             if fault == "unknown":
@@ -236,9 +237,10 @@ class World(Network):
 
     def wait(self, readers, writers, seconds):
         def is_ready():
-            return any(self.sockets[fd].incoming for fd in readers) or any(
-                self.sockets[fd].is_writable() for fd in writers
-            )
+            for fd in readers:
+                if self.sockets[fd].incoming:
+                    return True
+            return bool(writers) and any(self.sockets[fd].is_writable() for fd in writers)
 
         if seconds:
             self.sleep(seconds + 1e-6, is_ready)
