@@ -12,13 +12,14 @@ from tests.cli.invoke import dengine as cli
 from tests.released.load import Load
 from tests.support.cluster import SLOW_ELECTIONS, Cluster, eventually, free_ports, request
 
+pytestmark = pytest.mark.long
+
 MIB = 1 << 20
 LARGEST = random.Random(1).randbytes(16 * MIB)
 TOO_LARGE = LARGEST + b"!"
 LONGEST_KEY = b"k" * 4096
 
 
-@pytest.mark.long
 def test_store_snapshot_backup_and_restart(tmp_path, strategy):
     with dengine.open(tmp_path / "db", strategy=strategy) as store:
         store[LONGEST_KEY] = LARGEST
@@ -42,7 +43,6 @@ def test_store_snapshot_backup_and_restart(tmp_path, strategy):
             }
 
 
-@pytest.mark.long
 def test_engine_with_a_watch_and_a_transaction(tmp_path):
     async def main():
         async with dengine.Engine.open(tmp_path) as engine:
@@ -67,7 +67,6 @@ def test_engine_with_a_watch_and_a_transaction(tmp_path):
     ("settings", "limit"),
     [({}, MIB), ({"limits.value_bytes": 3 * MIB}, 3 * MIB), ({"etcd.port": 0}, 3 * MIB // 2)],
 )
-@pytest.mark.long
 def test_value_limit_of_a_server(tmp_path, settings, limit):
     if "etcd.port" in settings:
         settings = {"etcd.port": free_ports(1)[0]}
@@ -84,7 +83,6 @@ def test_value_limit_of_a_server(tmp_path, settings, limit):
             assert client.get("k") == client.get("b") == LARGEST[:limit]
 
 
-@pytest.mark.long
 def test_transaction_at_the_limit_is_applied_or_rejected(tmp_path):
     """An Idempotency-Key lengthens the command, so the size check has to include it."""
 
@@ -111,7 +109,6 @@ def test_transaction_at_the_limit_is_applied_or_rejected(tmp_path):
         assert cluster.get(1, "b").status == 200
 
 
-@pytest.mark.long
 def test_cluster_under_load(tmp_path):
     """Large values pass through a follower and through a snapshot without causing an election."""
     settings = {
