@@ -90,7 +90,7 @@ test: ## run the quick tests: TESTS=tests/http
 test-long: $(BUILT_TESTS) $(INSTALLED) ## run the slow tests, and those that need root or a server: TESTS=
 	$(PYTEST) --tier long $(TESTS)
 
-released: $(BUILT_TESTS) $(INSTALLED) ## build earlier releases, and test with them: RELEASES=59b4d6d2 TESTS=
+released: $(BUILT_TESTS) $(INSTALLED) ## build earlier releases, and test with them: RELEASES=previous TESTS=
 	$(RUN) -m tests.released.versions $(RELEASES)
 	$(PYTEST) --tier released $(TESTS)
 

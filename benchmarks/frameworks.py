@@ -1,7 +1,7 @@
 """The cache, typed views and framework backends on a shared store, against their usual peers.
 
     python -m benchmarks.frameworks
-    python -m benchmarks.frameworks --against build/released/5ba338b    after `make released`
+    python -m benchmarks.frameworks --against build/released/0.3    after `make released`
 
 Four processes use 10,000 keys of 256 bytes. The shared store is MemFirst. Redis listens on a Unix
 socket, with an append-only file and hiredis. diskcache has its defaults.

@@ -39,7 +39,7 @@ jobs:
         if: matrix.python == '3.11'
       - run: make test
       - run: make test-long
-      - run: make released RELEASES=59b4d6d2
+      - run: make released RELEASES=previous
 
   arm:  # emulation on x86-64 hides faults of memory ordering
     runs-on: ubuntu-24.04-arm

@@ -50,7 +50,7 @@ def add_against(parser: argparse.ArgumentParser) -> None:
         return Path(text).resolve()
 
     parser.add_argument(
-        "--against", type=checkout, help="a built checkout, such as build/released/5ba338b"
+        "--against", type=checkout, help="a built checkout, such as build/released/0.3"
     )
 
 

@@ -203,7 +203,7 @@ def test_repair_rebuilds_meta(directory: Path, damage: Callable[[Path], None], s
 @pytest.mark.long
 def test_meta_of_a_cluster_member_is_not_rebuilt(tmp_path: Path) -> None:
     """The node may have voted, and only its peers would know."""
-    shutil.unpack_archive(archive("e12d8fd"), tmp_path)
+    shutil.unpack_archive(archive("0.1"), tmp_path)
     (tmp_path / "n1" / "meta").unlink()
     done = run("repair", tmp_path / "n1", "--yes")
     assert done.exit_code == 1

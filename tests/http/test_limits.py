@@ -179,9 +179,9 @@ def test_maximum_limits_through_a_follower(tmp_path: Path) -> None:
         check_survives(cluster, accepted, tmp_path)
 
 
-@pytest.mark.released("72aac04")
+@pytest.mark.released("0.2")
 def test_version_2_limits_in_a_mixed_version_cluster(tmp_path: Path) -> None:
-    with Nodes(tmp_path, {3: versions.RELEASED["72aac04"]}, MIB) as cluster:
+    with Nodes(tmp_path, {3: versions.RELEASED["0.2"]}, MIB) as cluster:
         i = cluster.follower()
         port = cluster.nodes[i].http
         eventually("level 2", lambda: post(port, "/txn", {}).status == 200, 10)
@@ -380,7 +380,7 @@ def test_transaction_within_the_limits_is_applied(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_version_2_uses_estimates_and_omits_huge_results(tmp_path: Path) -> None:
-    with dengine.open(unpacked("72aac04", tmp_path, "level2") / "level2") as store:
+    with dengine.open(unpacked("0.2", tmp_path, "level2") / "level2") as store:
         store.put("q/1", "small")
         store.put("q/2", bytes(MIB))
         with pytest.raises(TooLargeError):

@@ -1,6 +1,6 @@
-"""Creates `COMMIT.tar.xz`, an archive of data directories written by a released version.
+"""Creates `data-RELEASE.tar.xz`, an archive of data directories written by a released version.
 
-    python -m tests.released.make COMMIT
+    python -m tests.released.make RELEASE
 
 `content.json` in the archive holds the output of content.py for each directory. Create an archive
 once, with that version, and never regenerate it with a later one.
@@ -27,13 +27,13 @@ ALONE = {
 KEYS = 40
 
 
-def archive(commit: str) -> Path:
-    return Path(__file__).with_name(f"{commit}.tar.xz")
+def archive(release: str) -> Path:
+    return Path(__file__).with_name(f"data-{release}.tar.xz")
 
 
-def unpacked(commit: str, where: Path, *names: str) -> Path:
+def unpacked(release: str, where: Path, *names: str) -> Path:
     """Extract the named directories of a released version's archive into `where`."""
-    subprocess.run(["tar", "-xf", archive(commit), "content.json", *names], cwd=where, check=True)
+    subprocess.run(["tar", "-xf", archive(release), "content.json", *names], cwd=where, check=True)
     return where
 
 
@@ -94,9 +94,9 @@ def poison(where: Path, released: Path) -> None:
     node.data.rename(where / "poisoned")
 
 
-def main(commit: str) -> None:
-    versions.build(commit)
-    released, level = versions.RELEASED[commit], versions.LEVELS[commit]
+def main(release: str) -> None:
+    versions.build(release)
+    released, level = versions.RELEASED[release], versions.LEVELS[release]
     with tempfile.TemporaryDirectory() as scratch:
         where = Path(scratch)
         content = {name: fill(released, where / name, *how) for name, how in ALONE.items()}
@@ -119,7 +119,7 @@ def main(commit: str) -> None:
             assert done.returncode == 0, done.stderr
             names.append(name)
         subprocess.run(
-            ["tar", "-cJf", archive(commit), "--owner=0", "--group=0", *names],
+            ["tar", "-cJf", archive(release), "--owner=0", "--group=0", *names],
             cwd=where,
             check=True,
         )

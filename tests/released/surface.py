@@ -1,6 +1,6 @@
 """Prints the public surface of a version: settings, commands, options, functions and errors.
 
-PYTHONPATH=TREE python surface.py > surface.json     for 0.1; later surface-VERSION.json
+PYTHONPATH=TREE python surface.py > surface-VERSION.json
 """
 
 import importlib

@@ -28,9 +28,9 @@ def run(tree, first, *arguments):
 
 
 @pytest.mark.parametrize("first", range(0, TYPES, STEP))
-@pytest.mark.parametrize("commit", SINCE_0_5)
-def test_correct_values_stay_correct_in_both_directions(tmp_path, commit, first):
-    old, new = versions.RELEASED[commit], versions.THIS
+@pytest.mark.parametrize("release", SINCE_0_5)
+def test_correct_values_stay_correct_in_both_directions(tmp_path, release, first):
+    old, new = versions.RELEASED[release], versions.THIS
     create = "import dengine, sys; dengine.open(sys.argv[1], strategy='MemFirst').close()"
     assert versions.run(old, "-c", create, tmp_path / new.name).returncode == 0  # so both open it
     before, after = (run(tree, first, "--write", tmp_path / tree.name) for tree in (old, new))
@@ -40,7 +40,7 @@ def test_correct_values_stay_correct_in_both_directions(tmp_path, commit, first)
     for n, ((was, _, way), (now, details, _)) in enumerate(zip(before, after, strict=True)):
         is_stricter = was == "kept" and now in ("uncached", "not comparable")
         changes[way, was, now, reason(details) if is_stricter else ""] += 1
-        is_newly_refused = now == "refused" != was and (was == "kept" or commit != "2413fc08")
+        is_newly_refused = now == "refused" != was and (was == "kept" or release != "0.5")
         is_kept = now == "kept" and False not in (forwards[n], backwards[n])
         if is_newly_refused or (was == "kept" and not (is_kept or is_stricter)):
             faults.append((first + n, was, after[n], forwards[n], backwards[n]))

@@ -7,8 +7,8 @@ from tests.machines.journal import BROKEN
 from tests.released import versions
 from tests.support.cluster import eventually, request
 
-OLD = dict.fromkeys((1, 2, 3), versions.RELEASED["5ba338b"])
-pytestmark = pytest.mark.released("5ba338b")
+OLD = dict.fromkeys((1, 2, 3), versions.RELEASED["0.3"])
+pytestmark = pytest.mark.released("0.3")
 
 
 def logged(node, key):

@@ -32,20 +32,13 @@ JUMP = 1_000_000_000
 HERE = Path(__file__).parent
 # Renamed positional parameters. `default` still accepts a read policy; see tests/client.
 RENAMED = {("Client.get", "default"): "consistency"}
-SURFACES = {
-    "e12d8fd": HERE / "surface.json",
-    "72aac04": HERE / "surface-0.2.json",
-    "5ba338b": HERE / "surface-0.3.json",
-    "5fe701d": HERE / "surface-0.4.json",
-    "2413fc08": HERE / "surface-0.5.json",
-    "59b4d6d2": HERE / "surface-0.6.json",
-}
+SURFACES = {release: HERE / f"surface-{release}.json" for release in versions.RELEASED}
 MIB = 1 << 20
 Known = dict[str, Any]
 
 
 @pytest.fixture(params=versions.LEVELS)
-def commit(request: pytest.FixtureRequest) -> str:
+def release(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
@@ -82,9 +75,9 @@ def current_surface() -> str:
     return done.stdout
 
 
-def test_public_surface_is_preserved(commit: str, current_surface: str) -> None:
+def test_public_surface_is_preserved(release: str, current_surface: str) -> None:
     """Settings, commands, options, functions and errors may be added, but never removed."""
-    before = json.loads(SURFACES[commit].read_text())
+    before = json.loads(SURFACES[release].read_text())
     now = json.loads(current_surface)
     assert set(before["names"]) <= set(now["names"])
     for name, kinds in before["errors"].items():
@@ -125,14 +118,14 @@ def test_program_for_the_released_version_runs(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("commit", "name"),
+    ("release", "name"),
     [
-        pytest.param(*each, marks=[pytest.mark.long] * (each != ("59b4d6d2", "mem-killed")))
+        pytest.param(*each, marks=[pytest.mark.long] * (each != (versions.PREVIOUS, "mem-killed")))
         for each in itertools.product(versions.LEVELS, ALONE)
     ],
 )
-def test_directory_of_the_released_version_opens(commit: str, tmp_path: Path, name: str) -> None:
-    content = json.loads((unpacked(commit, tmp_path, name) / "content.json").read_text())[name]
+def test_directory_of_the_released_version_opens(release: str, tmp_path: Path, name: str) -> None:
+    content = json.loads((unpacked(release, tmp_path, name) / "content.json").read_text())[name]
     directory = tmp_path / name
     strategy = ALONE[name][0]
     found, changed = summary_of(versions.THIS, directory, strategy)
@@ -144,7 +137,7 @@ def test_directory_of_the_released_version_opens(commit: str, tmp_path: Path, na
 
 @pytest.mark.long
 def test_store_stays_at_cluster_version_2_until_upgraded(tmp_path: Path) -> None:
-    directory = unpacked("72aac04", tmp_path, "level2") / "level2"
+    directory = unpacked("0.2", tmp_path, "level2") / "level2"
     done = versions.run(versions.THIS, HERE / "level2.py", "check", directory)
     assert done.returncode == 0, done.stderr
 
@@ -174,7 +167,7 @@ def test_directory_with_the_features_of_cluster_version_3_opens(
 @pytest.mark.long
 def test_directory_with_an_oversized_entry_opens(tmp_path: Path) -> None:
     """Version 0.2 could never open it again."""
-    directory = unpacked("72aac04", tmp_path, "poisoned") / "poisoned"
+    directory = unpacked("0.2", tmp_path, "poisoned") / "poisoned"
     for _ in range(2):
         with dengine.open(directory) as store:
             assert (store["kept"], store["a"]) == (b"before", b"x" * 600_000)
@@ -205,9 +198,9 @@ def check_contents(cluster: versions.Mixed, node: int, results: dict[str, int]) 
 
 
 @pytest.mark.long
-def test_cluster_starts_from_released_directories(commit: str, tmp_path: Path) -> None:
+def test_cluster_starts_from_released_directories(release: str, tmp_path: Path) -> None:
     (tmp_path / "kept").mkdir()
-    kept = unpacked(commit, tmp_path / "kept", "n1", "n2", "n3")
+    kept = unpacked(release, tmp_path / "kept", "n1", "n2", "n3")
     results = json.loads((kept / "content.json").read_text())["cluster"]["results"]
     cluster = versions.Mixed(tmp_path)
     copy_directories(kept, cluster)
@@ -308,11 +301,11 @@ def test_rolling_upgrade_and_rollback_under_load(tmp_path: Path, released: Path)
         load.stop()
 
 
-@pytest.mark.released("2413fc08")
+@pytest.mark.released("0.5")
 def test_one_lock_for_all_clients_through_upgrade_and_rollback(tmp_path: Path) -> None:
     """curl holds the lock only while some node has its route."""
     program("curl")
-    old, this = versions.RELEASED["2413fc08"], versions.THIS
+    old, this = versions.RELEASED["0.5"], versions.THIS
     with versions.Mixed(tmp_path, dict.fromkeys((1, 2, 3), old)) as cluster, ExitStack() as stack:
         urls = [f"http://127.0.0.1:{node.http}" for node in cluster.nodes.values()]
         client = stack.enter_context(dengine.Client(urls, timeout=20))

@@ -28,7 +28,7 @@ def compare(old, before, after):
     assert not [
         (was, now)
         for was, now in changed
-        if not (old.name == "5ba338b" or TAGGED in was["read"])
+        if not (old.name == "0.3" or TAGGED in was["read"])
         or not DESTROYED.search(now.get("error", ""))
     ]
 

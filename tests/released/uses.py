@@ -125,7 +125,7 @@ async def with_an_engine(directory: str) -> None:
 
 def with_settings(directory: str) -> str:
     """Write and load a file that sets every key of version 0.1 to its default at the time."""
-    with open(os.path.join(os.path.dirname(os.path.abspath(__file__)), "surface.json")) as file:
+    with open(os.path.join(os.path.dirname(__file__), "surface-0.1.json")) as file:
         keys = json.load(file)["settings"]
     ports = free_ports(3)
     given = {key: value["default"] for key, value in keys.items() if value["default"] is not None}

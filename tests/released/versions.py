@@ -1,9 +1,11 @@
 """Builds the released versions, and runs programs and nodes with any version.
 
-    python -m tests.released.versions [COMMIT...]   builds them once, in a few minutes each
+    python -m tests.released.versions [RELEASE...]   builds them once, in a few minutes each
+
+A release is named by its version, such as 0.3, or as `previous`.
 
 The current version is this checkout, or the one at $DENGINE_TREE. Released versions are built from
-the git history. Without it, only their archived directories (COMMIT.tar.xz) can be tested.
+the git history. Without it, only their archived directories (data-*.tar.xz) can be tested.
 """
 
 from __future__ import annotations
@@ -19,42 +21,52 @@ import pytest
 
 from tests.support.cluster import ROOT, Cluster
 
-# The highest cluster version of releases 0.1 to 0.6, and of the current version.
-LEVELS = {"e12d8fd": 1, "72aac04": 2, "5ba338b": 3, "5fe701d": 4, "2413fc08": 4, "59b4d6d2": 5}
+COMMITS = {
+    "0.1": "e12d8fd",
+    "0.2": "72aac04",
+    "0.3": "5ba338b",
+    "0.4": "5fe701d",
+    "0.5": "2413fc08",
+    "0.6": "59b4d6d2",
+    "0.7": "9ddd4f29",
+}
+PREVIOUS = [*COMMITS][-1]
+# The highest cluster version of each release, and of the current version.
+LEVELS = {"0.1": 1, "0.2": 2, "0.3": 3, "0.4": 4, "0.5": 4, "0.6": 5, "0.7": 5}
 LEVEL = 5
-RELEASED = {commit: ROOT / "build" / "released" / commit for commit in LEVELS}
+RELEASED = {release: ROOT / "build" / "released" / release for release in LEVELS}
 THIS = Path(os.environ.get("DENGINE_TREE", ROOT)).resolve()
 ARM = ROOT / "build" / "arm" / "root"  # has the current version for aarch64, after `make arm`
 CCACHE = "/usr/lib/ccache"  # Debian's ccache compiler wrappers
 WAIT_S = 120.0
 
 
-def is_built(commit: str) -> bool:
-    return (RELEASED[commit] / "built").exists()
+def is_built(release: str) -> bool:
+    return (RELEASED[release] / "built").exists()
 
 
 def releases(since: int = 1, until: int = LEVEL) -> list[Any]:
-    """Return a test parameter, the commit, for each release with such a cluster version."""
+    """Return a test parameter for each release with such a cluster version."""
     return [
-        pytest.param(commit, marks=pytest.mark.released(commit))
-        for commit, level in LEVELS.items()
+        pytest.param(release, marks=pytest.mark.released(release))
+        for release, level in LEVELS.items()
         if since <= level <= until
     ]
 
 
-def build(commit: str) -> None:
+def build(release: str) -> None:
     """Compile a released version with its default build settings."""
-    tree = RELEASED[commit]
-    if is_built(commit):
+    tree = RELEASED[release]
+    if is_built(release):
         return
     shutil.rmtree(tree, ignore_errors=True)
     tree.mkdir(parents=True)
     packed = subprocess.run(
-        ["git", "archive", commit], cwd=ROOT, stdout=subprocess.PIPE, check=False
+        ["git", "archive", COMMITS[release]], cwd=ROOT, stdout=subprocess.PIPE, check=False
     )
     if packed.returncode:
         sys.exit(
-            f"commit {commit} is not in this checkout's history; run `git fetch --unshallow`, "
+            f"release {release} is not in this checkout's history; run `git fetch --unshallow`, "
             "or skip this step"
         )
     subprocess.run(
@@ -118,5 +130,8 @@ class Mixed(Cluster):
 
 
 if __name__ == "__main__":
-    for released in sys.argv[1:] or RELEASED:
-        build(released)
+    names = [PREVIOUS if name == "previous" else name for name in sys.argv[1:]]
+    if unknown := set(names) - set(COMMITS):
+        sys.exit(f"unknown release {min(unknown)}; choose from {', '.join(COMMITS)} and previous")
+    for name in names or COMMITS:
+        build(name)

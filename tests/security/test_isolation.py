@@ -252,10 +252,10 @@ def test_scope_is_logged_only_from_version_4(tmp_path: Path, level: int) -> None
         assert logged == (level == 4)
 
 
-@pytest.mark.released("5ba338b")
+@pytest.mark.released("0.3")
 def test_leases_beside_an_older_node(tmp_path: Path) -> None:
     with versions.Mixed(
-        tmp_path, {3: versions.RELEASED["5ba338b"]}, settings={"access": {"required": True}}
+        tmp_path, {3: versions.RELEASED["0.3"]}, settings={"access": {"required": True}}
     ) as cluster:
         token = tokens_of(cluster)[1]
         ports = [node.http for node in cluster.nodes.values()]

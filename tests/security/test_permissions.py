@@ -244,7 +244,7 @@ def test_certificate_maps_to_at_most_one_token(node: SecuredNode) -> None:
     } == {"b"}
 
 
-@pytest.mark.released("72aac04")
+@pytest.mark.released("0.2")
 def test_tokens_in_a_mixed_version_cluster(tmp_path: Path) -> None:
     """Both versions update tokens and take backups; `backup` needs cluster version 3."""
 
@@ -260,7 +260,7 @@ def test_tokens_in_a_mixed_version_cluster(tmp_path: Path) -> None:
         return done.exit_code, done.output
 
     with versions.Mixed(
-        tmp_path, {3: versions.RELEASED["72aac04"]}, settings={"access": {"required": True}}
+        tmp_path, {3: versions.RELEASED["0.2"]}, settings={"access": {"required": True}}
     ) as cluster:
         assert command(1, "token", "new", "web", "--write", "--prefix", "app/")[0] == 0
         for i, permission in ((1, "read"), (3, "watch")):

@@ -302,7 +302,7 @@ def test_many_processes_open_at_once(path):
 
 @pytest.mark.long
 def test_store_of_version_0_2(tmp_path):
-    path = unpacked("72aac04", tmp_path, "disk-killed") / "disk-killed"
+    path = unpacked("0.2", tmp_path, "disk-killed") / "disk-killed"
     with dengine.open(shutil.copytree(path, tmp_path / "copy")) as store:
         content = dict(store)
     with dengine.open(path, shared=True) as store:

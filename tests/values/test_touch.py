@@ -14,7 +14,7 @@ from tests.support.cluster import request
 
 @pytest.mark.long
 def test_touch_raises_the_cluster_version_and_is_replayed(tmp_path):
-    directory = unpacked("72aac04", tmp_path, "level2") / "level2"
+    directory = unpacked("0.2", tmp_path, "level2") / "level2"
     with dengine.open(directory) as store:
         store.put("k", "v", ttl=100)
         dengine.Cache(store).set("k", store.get_many(["k"]))
