@@ -9,7 +9,7 @@ import pytest
 import dengine
 from dengine.errors import CorruptionError
 from tests.cli.invoke import dengine as run
-from tests.released.make import archive
+from tests.released.make import unpacked
 from tests.torture.directories import contents, fill, small_store
 
 PUTS = 120
@@ -203,7 +203,7 @@ def test_repair_rebuilds_meta(directory: Path, damage: Callable[[Path], None], s
 @pytest.mark.long
 def test_meta_of_a_cluster_member_is_not_rebuilt(tmp_path: Path) -> None:
     """The node may have voted, and only its peers would know."""
-    shutil.unpack_archive(archive("0.1"), tmp_path)
+    unpacked("0.1", tmp_path, "n1")
     (tmp_path / "n1" / "meta").unlink()
     done = run("repair", tmp_path / "n1", "--yes")
     assert done.exit_code == 1

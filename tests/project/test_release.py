@@ -7,8 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.requirements import needs_program
 from tools import release
 from tools.pure_wheel import TAG
+
+pytestmark = needs_program("git")
 
 PACKED = {
     "CHANGELOG.md": "## 1.2.3\n\n## 1.2.2\n",

@@ -11,10 +11,14 @@ from typing import Any
 
 import pytest
 
+from tests.etcd.grpc_client import needs_grpc
 from tests.project import typed_program
 from tests.support.cluster import ROOT
 
-STUBS = sorted((ROOT / "dengine" / "_core").rglob("*.pyi"))
+STUBS = [
+    pytest.param(stub, id=stub.stem, marks=[needs_grpc] if stub.stem == "http2" else [])
+    for stub in sorted((ROOT / "dengine" / "_core").rglob("*.pyi"))
+]
 PUBLIC_DUNDERS = {"__init__", "__iter__", "__next__", "__len__", "__getitem__", "__setitem__",
                   "__delitem__", "__contains__", "__call__"}  # fmt: skip
 # Internal names that the stubs may omit.
@@ -77,7 +81,7 @@ def present(module: Any) -> Iterator[str]:
             yield name
 
 
-@pytest.mark.parametrize("stub", STUBS, ids=lambda path: path.stem)
+@pytest.mark.parametrize("stub", STUBS)
 def test_stub_declares_only_existing_names(stub: Path) -> None:
     module = importlib.import_module(f"dengine._core.{stub.parent.name}.{stub.stem}")
     for name in declared(ast.parse(stub.read_text()).body):

@@ -11,6 +11,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+import tarfile
 import tempfile
 from pathlib import Path
 
@@ -33,7 +34,10 @@ def archive(release: str) -> Path:
 
 def unpacked(release: str, where: Path, *names: str) -> Path:
     """Extract the named directories of a released version's archive into `where`."""
-    subprocess.run(["tar", "-xf", archive(release), "content.json", *names], cwd=where, check=True)
+    with tarfile.open(archive(release)) as packed:
+        packed.extraction_filter = lambda member, _: member  # Python 3.11.2 has no `filter=`
+        wanted = (each for each in packed if each.name.split("/")[0] in ("content.json", *names))
+        packed.extractall(where, wanted)
     return where
 
 
