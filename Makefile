@@ -96,7 +96,7 @@ released: $(BUILT_TESTS) $(INSTALLED) ## build earlier releases, and test with t
 
 test-all: $(BUILT_TESTS) $(INSTALLED) ## run all tests, or all in TESTS=
 	$(if $(TESTS),,$(RUN) -m tests.released.versions && $(RUN) -m tests.support.builds)
-	$(PYTEST) $(TESTS)
+	$(PYTEST) --tier all $(TESTS)
 
 # The lowest versions are installed last, because Flask, which tests use, asks for a later click.
 test-lowest: $(BUILT_SIM) ## run the quick tests on the lowest allowed versions of the dependencies
@@ -123,7 +123,7 @@ test-python: ## run the quick tests with another interpreter, without using .ven
 PORTABLE := tests/contract tests/store/test_store.py::test_kill_at_any_moment_loses_nothing_acknowledged
 CRASHES := tests/store/test_store.py tests/engine/test_processes.py tests/node/test_cluster.py tests/torture
 test-portable: $(BUILT_TESTS) $(INSTALLED) ## run the contract and crash tests on the backend for macOS: SHORT=1
-	DENGINE_PORTABLE=any-host $(PYTEST) $(if $(SHORT),$(PORTABLE) -k "not nginx and not secure",tests/contract $(CRASHES))
+	DENGINE_PORTABLE=any-host $(PYTEST) --tier all $(if $(SHORT),$(PORTABLE) -k "not nginx and not secure",tests/contract $(CRASHES))
 
 ##@ Campaigns
 # FROM= sets the first seed; SEED= repeats a single run.

@@ -12,6 +12,7 @@ import os
 import re
 import signal
 import socket
+import sys
 from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
@@ -27,6 +28,7 @@ from tests.released import versions
 from tests.support import requirements
 from tests.support.client_clock import ClientClock
 from tests.support.cluster import ROOT, SLOWDOWN, eventually
+from tests.support.compiled import SkipUnbuilt
 from tests.support.fake_node import Peer, serving
 
 COMPILED = importlib.util.find_spec("tests.sim.live") is not None
@@ -205,7 +207,17 @@ def pytest_collection_finish() -> None:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--tier", choices=["quick", "long", "released"], help="see tests/README.md")
+    parser.addoption(
+        "--tier",
+        choices=["quick", "long", "released", "all"],
+        help="see tests/README.md; the default is all if a file is named, and quick otherwise",
+    )
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    names_a_file = any(each.partition("::")[0].endswith(".py") for each in config.args)
+    config.option.tier = config.option.tier or ("all" if names_a_file else "quick")
+    sys.meta_path.append(SkipUnbuilt())
 
 
 def tier_of(item: pytest.Item) -> str:
@@ -248,7 +260,7 @@ def spread(items: list[pytest.Item]) -> list[pytest.Item]:
 
 @pytest.hookimpl(trylast=True)  # after -m and -k have selected the tests
 def pytest_collection_modifyitems(items: list[pytest.Item], config: pytest.Config) -> None:
-    if tier := config.option.tier:
+    if (tier := config.option.tier) != "all":
         config.hook.pytest_deselected(items=[item for item in items if tier_of(item) != tier])
         items[:] = [item for item in items if tier_of(item) == tier]
     for item in items:

@@ -113,7 +113,7 @@ def build_pure(scratch: Path) -> Path:
     scratch.mkdir()
     run("tar", "-xzf", sdist, "-C", scratch)
     wheel = pure.build(scratch / sdist.name.removesuffix(".tar.gz"), scratch)
-    run(sys.executable, "-m", "pytest", "tests/pure", DENGINE_PURE_WHEEL=str(wheel))
+    run(sys.executable, "-m", "pytest", "--tier=all", "tests/pure", DENGINE_PURE_WHEEL=str(wheel))
     return wheel
 
 

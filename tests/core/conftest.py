@@ -1,11 +1,11 @@
-"""Fixtures that create simulated clusters."""
+"""Fixtures that create simulated clusters.
+
+They import the simulator themselves, so that tests without them run even if it is not compiled.
+"""
 
 from __future__ import annotations
 
 import pytest
-
-from tests.sim.cluster import Cluster
-from tests.sim.stage import Stage
 
 SECOND = 1_000_000
 
@@ -13,6 +13,8 @@ SECOND = 1_000_000
 @pytest.fixture
 def make():
     """Factory for clusters that are started and settled. They are closed after the test."""
+    from tests.sim.cluster import Cluster
+
     clusters = []
 
     def build(nodes=3, *, strategy=0, seed=1, settle=True, **options):
@@ -31,6 +33,8 @@ def make():
 @pytest.fixture
 def stage():
     """Factory for clusters without randomness, led by node 0. They are closed after the test."""
+    from tests.sim.stage import Stage
+
     clusters = []
 
     def build(nodes, **options):

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.sim import live
 from tests.support.cluster import ROOT
 
-live = pytest.importorskip("tests.sim.live")
 LEAKY_TESTS = """
 import ctypes
 from dengine._core.store.kv import KV

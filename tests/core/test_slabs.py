@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+import tests.sim.store  # noqa: F401 - the child processes need it compiled
+
 LEAKS = """
 import ctypes, gc, random
 from dengine._core.store.kv import KV

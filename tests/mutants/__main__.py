@@ -96,7 +96,7 @@ def baseline_passes(tree: Path, seeds: int, tests: Iterable[str]) -> bool:
 
 def run_tests(tree: Path, mutant: int, tests: Sequence[str]) -> str:
     """Run the tests. Return the id of the first that fails, or "" if all pass."""
-    proc = python(tree, mutant, "-m", "pytest", "-q", "-x", "-p", "no:cacheprovider", *tests)
+    proc = python(tree, mutant, "-m", "pytest", "-q", "-x", "--tier=all", *tests)
     # A mutant may already fail during collection, since some test modules run the core on import.
     named = [
         line

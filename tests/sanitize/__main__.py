@@ -127,6 +127,7 @@ def asan(short: bool, seconds: int) -> list[str]:
         "-m",
         "pytest",
         "--capture=sys",
+        "--tier=all",
         *(ASAN_SHORT if short else ASAN_TESTS),
     ):
         failures.append("asan: see above")

@@ -153,6 +153,8 @@ call()
 
 
 def test_every_call_fails_after_a_disk_failure(directory: Path) -> None:
+    import tests.support.background  # noqa: F401 - the child needs its compiled module
+
     assert finish(child(BROKEN, directory)) == (0, "", "")
 
 

@@ -15,8 +15,10 @@ tier = ""  # of the running test
 
 def require(missing: str) -> None:
     """End the current test unless `missing`, the reason why it cannot run, is empty."""
+    if missing and os.environ.get("DENGINE_CI") == "1":
+        pytest.fail(missing)
     if missing:
-        (pytest.fail if os.environ.get("DENGINE_CI") == "1" else pytest.skip)(missing)
+        pytest.skip(missing, allow_module_level=True)
 
 
 def not_installed(name: str) -> str:
