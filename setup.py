@@ -16,6 +16,8 @@ in build/c, or in build/c-debug for the debug flavour.
 
 import gc
 import os
+import re
+import runpy
 import shlex
 import shutil
 import subprocess
@@ -23,6 +25,7 @@ import sys
 import sysconfig
 import tempfile
 from concurrent.futures import ThreadPoolExecutor, as_completed
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
@@ -94,7 +97,7 @@ TESTS = {"0": "", "1": "*/*"}.get(chosen := os.environ.get("DENGINE_TESTS", "0")
 MODULES = os.environ.get("DENGINE_MODULES", "*/*").split()
 BUILD = Path("build", FLAVOUR)
 TRANSLATED = Path("build", "c-debug" if DEBUG else "c")
-JOBS = len(os.sched_getaffinity(0)) if LINUX else os.cpu_count() or 1
+JOB_BYTES = 250 << 20  # the peak memory of Cython or the compiler on the largest module
 
 DIRECTIVES = {
     "language_level": 3,
@@ -140,6 +143,28 @@ def options(source: Path) -> list[str]:
 
 def named(folder: str, names: list[str]) -> list[Path]:
     return sorted({path for name in names for path in Path(folder).glob(f"{name}.pyx")})
+
+
+def available_memory() -> int:
+    """Return the bytes that the machine has free, or its container if that is less."""
+    available = [sys.maxsize]
+    with suppress(OSError):
+        found = re.findall(r"MemAvailable: +(\d+) kB", Path("/proc/meminfo").read_text())
+        available += [int(kib) << 10 for kib in found]
+    memory_files = runpy.run_path("dengine/_system/cgroups.py")["memory_files"]
+    for usage_file, limit_files in memory_files():
+        for limit_file in limit_files:
+            # Without a limit, the file is missing or says "max".
+            with suppress(OSError, ValueError), open(usage_file) as usage, open(limit_file) as limit:
+                used = re.findall(r"(?m)^(?:anon|total_rss) (\d+)", usage.read())
+                available.append(int(limit.read()) - sum(map(int, used)))
+    return min(available)
+
+
+def jobs() -> int:
+    """Return how many modules to build at once: one per core, as far as the memory allows."""
+    cores = len(os.sched_getaffinity(0)) if LINUX else os.cpu_count() or 1
+    return max(1, min(cores, available_memory() // JOB_BYTES))
 
 
 def compiler() -> list[str]:
@@ -231,7 +256,7 @@ class BuildIfPossible(build):
 
 
 class BuildInParallel(build_ext):
-    """Translates and compiles on all cores, and prints a line per finished module."""
+    """Translates and compiles in parallel, and prints a line per finished module."""
 
     def run(self) -> None:
         require_compiler()
@@ -246,7 +271,7 @@ class BuildInParallel(build_ext):
             compiler_directives=DIRECTIVES,
             shared_utility_qualified_name=RUNTIME,
             shared_utility_features_disabled=["MemoryView"],
-            nthreads=JOBS,
+            nthreads=jobs(),
             force=self.force,
             annotate=os.environ.get("DENGINE_ANNOTATE") == "1",
             cache="CYTHON_CACHE_DIR" in os.environ,
@@ -275,7 +300,7 @@ class BuildInParallel(build_ext):
         return built.stat().st_mtime_ns != before
 
     def build_extensions(self) -> None:
-        with ThreadPoolExecutor(JOBS) as pool:
+        with ThreadPoolExecutor(jobs()) as pool:
             # The largest first, so that no core is left alone with one at the end.
             by_size = sorted(self.extensions, key=lambda e: -os.path.getsize(e.sources[0]))
             work = {pool.submit(self.compile_if_stale, e): e for e in by_size}

@@ -35,6 +35,7 @@ def build(tmp_path: Path, **environment: str) -> "subprocess.CompletedProcess[st
         "dengine/__init__.py",
         "dengine/errors.py",
         "dengine/version.py",
+        "dengine/_system/cgroups.py",
         "dengine/_core/base/crc.pyx",
         "dengine/_core/http/nghttp2.LICENSE",
     ):
