@@ -12,9 +12,13 @@ DENGINE_ANNOTATE=1      also write Cython's HTML annotation of each module
 Each flavour is built incrementally in build/<flavour>. `python setup.py build_ext --inplace` copies
 it into the source tree, so the flavour built last is the one that is imported. The generated C is
 in build/c, or in build/c-debug for the debug flavour.
+
+A wheel is never built incrementally. It takes the modules of the checkout's first build if their
+sources and tools are still the same, and otherwise compiles everything.
 """
 
 import gc
+import hashlib
 import os
 import re
 import runpy
@@ -29,6 +33,7 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
+import Cython
 from Cython.Build import cythonize
 from setuptools import Extension, setup
 from setuptools.command.build import build
@@ -97,6 +102,7 @@ TESTS = {"0": "", "1": "*/*"}.get(chosen := os.environ.get("DENGINE_TESTS", "0")
 MODULES = os.environ.get("DENGINE_MODULES", "*/*").split()
 BUILD = Path("build", FLAVOUR)
 TRANSLATED = Path("build", "c-debug" if DEBUG else "c")
+FINGERPRINT = BUILD / "fingerprint"  # the digests of the inputs and modules of a clean build
 JOB_BYTES = 250 << 20  # the peak memory of Cython or the compiler on the largest module
 
 DIRECTIVES = {
@@ -155,7 +161,11 @@ def available_memory() -> int:
     for usage_file, limit_files in memory_files():
         for limit_file in limit_files:
             # Without a limit, the file is missing or says "max".
-            with suppress(OSError, ValueError), open(usage_file) as usage, open(limit_file) as limit:
+            with (
+                suppress(OSError, ValueError),
+                open(usage_file) as usage,
+                open(limit_file) as limit,
+            ):
                 used = re.findall(r"(?m)^(?:anon|total_rss) (\d+)", usage.read())
                 available.append(int(limit.read()) - sum(map(int, used)))
     return min(available)
@@ -247,11 +257,37 @@ def require_compiler() -> None:
     sys.exit(f"\ndengine cannot be built here, {missing}. Nothing was installed.\n{TO_INSTALL}\n")
 
 
+def digest(files: list[Path], *settings: object) -> str:
+    contents = {str(file): hashlib.sha256(file.read_bytes()).digest() for file in sorted(files)}
+    return hashlib.sha256(repr((contents, settings)).encode()).hexdigest()
+
+
+def digest_of_inputs() -> str:
+    """Return a digest of the sources, tools and options that determine the core's modules."""
+    sources = [file for kind in ("pyx", "pxd", "h") for file in Path("dengine").rglob(f"*.{kind}")]
+    variables = ("CC", "CFLAGS", "CPPFLAGS", "LDFLAGS", "LDSHARED", "ARCHFLAGS")
+    return digest(
+        [Path("setup.py"), *sources],
+        MODULES,
+        has_nghttp2(),
+        sys.version,
+        sysconfig.get_config_var("EXT_SUFFIX"),
+        Cython.__version__,
+        subprocess.run([*compiler(), "--version"], capture_output=True).stdout,
+        [os.environ.get(name) for name in variables],
+    )
+
+
+def fingerprint(inputs: str) -> str:
+    return digest([*(BUILD / "lib/dengine").rglob("*.so")], inputs)
+
+
 class BuildIfPossible(build):
     """Checks for a compiler first, so that pip shows the reason and no other output."""
 
     def run(self) -> None:
         require_compiler()
+        shutil.rmtree(BUILD / "wheel", ignore_errors=True)  # it may have modules that were deleted
         super().run()
 
 
@@ -262,12 +298,24 @@ class BuildInParallel(build_ext):
         require_compiler()
         if not has_nghttp2():
             print("building without gRPC, because libnghttp2-dev is not installed", file=sys.stderr)
+        inputs = digest_of_inputs()
+        is_clean = not TRANSLATED.exists() and not (BUILD / "lib").exists()
         if self.inplace:
             self.build_lib, self.build_temp = str(BUILD / "lib"), str(BUILD / "temp")
+            self.translate_and_compile(TRANSLATED)
+            if is_clean and inputs == digest_of_inputs():  # later builds rely on file times
+                FINGERPRINT.write_text(fingerprint(inputs))
+        elif FINGERPRINT.exists() and FINGERPRINT.read_text() == fingerprint(inputs):
+            print(f"reusing the modules in {BUILD / 'lib'}", file=sys.stderr)
+            self.copy_tree(str(BUILD / "lib/dengine"), str(Path(self.build_lib, "dengine")))
+        else:
+            self.translate_and_compile(TRANSLATED if is_clean else BUILD / "wheel/c")
+
+    def translate_and_compile(self, c_directory: Path) -> None:
         self.drop_stale()
         translated = cythonize(
             extensions(),
-            build_dir=str(TRANSLATED),
+            build_dir=str(c_directory),
             compiler_directives=DIRECTIVES,
             shared_utility_qualified_name=RUNTIME,
             shared_utility_features_disabled=["MemoryView"],

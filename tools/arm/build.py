@@ -57,7 +57,7 @@ def make_system() -> None:
 
 
 def build_wheel() -> Path:
-    """Build the wheel and the simulator in a copy of the sources, which keeps its objects."""
+    """Build the wheel and the simulator in a copy of the sources."""
     listed = subprocess.check_output(["git", "ls-files", "-coz", "--exclude-standard"], cwd=ROOT)
     for name in os.fsdecode(listed).split("\0")[:-1]:
         if (ROOT / name).exists():
