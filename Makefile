@@ -265,7 +265,7 @@ guest: $(if $(PACKAGE),$(INSTALLED),wheel) ## run the systemd and Compose files 
 
 build/guest/root: tools/guest/root.sh pyproject.toml
 	mkdir -p $(@D)
-	tools/guest/root.sh $(CURDIR)/$@ $(RUN) $(GUEST_WHEEL)
+	tools/guest/root.sh "$(CURDIR)/$@" $(RUN) $(GUEST_WHEEL)
 
 # The quick checks come first. The checksums are written last, once everything has passed.
 release: ## build and check a release in dist/, without publishing: PYTHONS= IMAGE=0

@@ -78,7 +78,7 @@ class Shell:
         (directory / "bin").mkdir()
         for name, options in (("dengine", "-m dengine"), ("pytest", "-m pytest"), ("python", "")):
             script = directory / "bin" / name
-            script.write_text(f'#!/bin/sh\nexec {sys.executable} {options} "$@"\n')
+            script.write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} {options} "$@"\n')
             script.chmod(0o755)
         self.environment = {
             name: value
