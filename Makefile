@@ -13,15 +13,17 @@ PIP = $(RUN) -m pip install --quiet --disable-pip-version-check --no-compile
 CORE := $(wildcard dengine/_core/*/*.pyx dengine/_core/*/*.pxd dengine/_core/*/*.h)
 SIM := $(wildcard tests/*/*.pyx tests/*/*.pxd)
 QUICK_MODULES := 'sim/* torture/*'
+BENCH_MODULES := 'sim/bench_log sim/disk sim/memfs sim/views sim/work'
 
 # Stamp files: the build tools; the package with its dependencies; the same with what `make test`
 # needs; the same with all test and lint tools. Then each flavour of the compiled modules: the core,
-# the core with the simulator, and all test modules.
+# the core with what the benchmarks use, with the simulator, and with all test modules.
 TOOLS := .venv/tools
 RUNNABLE := .venv/runnable
 TESTABLE := .venv/testable
 INSTALLED := .venv/installed
 BUILT := .venv/built-$(DENGINE_BUILD)
+BUILT_BENCH := $(BUILT)-bench
 BUILT_SIM := $(BUILT)-sim
 BUILT_TESTS := $(BUILT)-tests
 
@@ -48,7 +50,7 @@ unexport PYTHONDONTWRITEBYTECODE
         test-long test-all test-portable test-lowest cross arm sim mutants chaos torture life spec \
         sanitize guard fuzz histories released lint bench bench-quick bench-peers wheel pure-wheel \
         wheels image guest docs generate site release clean bench-baseline bench-compare test-python \
-        soak help-all
+        soak help-all measurable
 
 # A target's `##` comment is its help text, and `##@` starts a group.
 COMMON := start-cluster start-node1 start-nginx clean test test-all install lint bench wheel
@@ -219,20 +221,20 @@ arm: $(BUILT_TESTS) $(INSTALLED) ## build the aarch64 wheel into dist/ and test 
 	$(RUN) -m tools.arm $(ONLY)
 
 ##@ Benchmarks
-bench: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## latency behind Nginx, and everyday calls, three minutes: ONLY=
+bench: measurable $(if $(ONLY),.venv/bench) ## latency behind Nginx, and everyday calls, three minutes: ONLY=
 	$(RUN) -m benchmarks all $(if $(ONLY),--only $(ONLY))
 
-bench-quick: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## one short round of each benchmark, about a minute
+bench-quick: measurable .venv/bench ## one short round of each benchmark, about a minute
 	$(RUN) -m benchmarks quick $(if $(ONLY),--only $(ONLY))
 
-bench-peers: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## the published figures, 25 minutes: ONLY=
+bench-peers: measurable .venv/bench ## the published figures, 25 minutes: ONLY=
 	$(RUN) -m benchmarks peers $(if $(ONLY),--only $(ONLY))
 
-bench-baseline: $(BUILT_TESTS) $(INSTALLED) ## save the latency of single calls as a baseline: TESTS=
+bench-baseline: measurable ## save the latency of single calls as a baseline: TESTS=
 	$(RUN) -m benchmarks.calls --benchmark-autosave $(TESTS)
 
 SLOWER ?= 20%
-bench-compare: $(BUILT_TESTS) $(INSTALLED) ## fail if a call is slower than in the last baseline: SLOWER=20% TESTS=
+bench-compare: measurable ## fail if a call is slower than in the last baseline: SLOWER=20% TESTS=
 	$(RUN) -m benchmarks.calls --benchmark-compare --benchmark-compare-fail=median:$(SLOWER) $(TESTS)
 
 ##@ Packages
@@ -300,16 +302,23 @@ $(BUILT): $(CORE) setup.py $(TOOLS)
 	$(call build,0)
 	@touch $@
 
+$(BUILT_BENCH): $(CORE) $(SIM) setup.py $(TOOLS)
+	$(call build,$(BENCH_MODULES))
+	@touch $@ $(BUILT)
+
 $(BUILT_SIM): $(CORE) $(SIM) setup.py $(TOOLS)
 	$(call build,$(QUICK_MODULES))
-	@touch $@ $(BUILT)
+	@touch $@ $(BUILT) $(BUILT_BENCH)
 
 $(BUILT_TESTS): $(CORE) $(SIM) setup.py $(TOOLS)
 	$(call build,1)
-	@touch $@ $(BUILT) $(BUILT_SIM)
+	@touch $@ $(BUILT) $(BUILT_BENCH) $(BUILT_SIM)
 
 runnable:
 	@$(MAKE) $(PREPARE) $(BUILT) $(RUNNABLE)
+
+measurable:
+	@$(MAKE) $(PREPARE) $(BUILT_BENCH) .venv/bench-basic
 
 $(RUNNABLE): pyproject.toml setup.py $(TOOLS)
 	$(call install,.)
@@ -323,6 +332,10 @@ $(INSTALLED): pyproject.toml setup.py $(TOOLS) | $(BUILT)
 	$(call install,.[$(ALL_EXTRAS)])
 	@touch $@ $(RUNNABLE) $(TESTABLE)
 
-.venv/bench .venv/cross .venv/release .venv/site .venv/spec: .venv/%: $(INSTALLED)
+.venv/bench .venv/bench-basic: .venv/%: pyproject.toml setup.py $(TOOLS)
+	$(call install,.[$*])
+	@touch $@ $(RUNNABLE)
+
+.venv/cross .venv/release .venv/site .venv/spec: .venv/%: $(INSTALLED)
 	$(call install,.[$*])
 	@touch $@

@@ -24,6 +24,7 @@ from benchmarks.harness import machine
 from benchmarks.harness.program import ROOT, comma_separated
 from benchmarks.report import tables
 from benchmarks.report.figures import Run
+from benchmarks.rivals import etcd, nginx, redis
 
 COMMANDS = {"quick": "make bench-quick", "all": "make bench", "peers": "make bench-peers"}
 # The arguments of each program for "quick" and "all". "peers" uses PUBLISHED_PARTS or none.
@@ -112,6 +113,16 @@ def execute(run: Run, programs: dict[str, list[str]], parent: Path | None) -> li
     return failed
 
 
+def missing_servers() -> list[str]:
+    """Return the Debian packages of the servers that the summary needs, if they are missing."""
+    found = {
+        "nginx-light": nginx.binary(),
+        "etcd-server": etcd.newest(),
+        "redis-server": redis.version(),
+    }
+    return [package for package, server in found.items() if not server]
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks",
@@ -145,6 +156,8 @@ def main() -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(json.dumps(asdict(run), indent=1) + "\n")
     print(*tables.summary(run), sep="\n")
+    if missing := missing_servers():
+        print(f"For all comparisons, install the servers: apt install {' '.join(missing)}")
     if failed:
         sys.exit(f"failed: {', '.join(failed)}")
 

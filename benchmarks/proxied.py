@@ -3,6 +3,8 @@
 MemFirst with lease reads, as in the sample files, is compared with the same Nginx in front of a
 fixed response, which is the most that any store could reach. DiskFirst with linearizable reads, the
 defaults, is compared with etcd's JSON gateway behind the same Nginx.
+
+Without Nginx, the requests go to the leader, and the results are saved under other names.
 """
 
 import json
@@ -18,7 +20,6 @@ from benchmarks.rivals import etcd, nginx
 from tests.support.proxies import proxy
 
 CLIENTS, RATE = 64, 1000
-TITLE = "Through Nginx"
 Target = tuple[int, type[Connection]]
 
 
@@ -56,8 +57,8 @@ def main() -> None:
     parser.add_argument("--only", choices=PROTOCOLS)
     program.add_against(parser)
     options = parser.parse_args()
-    if not program.present({"Nginx": (binary := nginx.binary())}) or binary is None:
-        return program.save(options, {})
+    binary = program.present({"Nginx": nginx.binary()}).get("Nginx")
+    route, title = ("Nginx", "Through Nginx") if binary else ("Leader", "Without Nginx")
     sizes = options.seconds, options.keys, options.value_bytes
     one, puts, gets = (
         Load("put", 1, *sizes),
@@ -81,26 +82,33 @@ def main() -> None:
                 cluster = stack.enter_context(
                     servers.Dengine(directory / str(i), 3, strategy, tree)
                 )
-                backends[name] = [node.http for node in cluster.nodes.values()], protocol
-            if strategy == "MemFirst":
+                ports = [node.http for node in cluster.nodes.values()]
+                backends[name] = ports if binary else [cluster.leader_port()], protocol
+            if strategy == "MemFirst" and binary:
                 fixed = nginx.running(binary, directory, puts.value.decode())
                 backends["fixed response"] = [stack.enter_context(fixed)[0]] * 3, protocol
-            elif servers.versions():
+            elif strategy == "DiskFirst" and servers.versions():
                 peer = stack.enter_context(etcd.Etcd(directory / "etcd"))
-                backends["etcd"] = [*peer.ports.values()], Gateway
+                backends["etcd"] = (
+                    [*peer.ports.values()] if binary else [peer.leader_port()],
+                    Gateway,
+                )
             targets: dict[str, Target] = {}
             for i, (name, (ports, kind)) in enumerate(backends.items()):
                 (folder := directory / f"proxy{i}").mkdir()
-                targets[name] = stack.enter_context(proxy("nginx", ports * 2, folder)), kind
+                port = (
+                    stack.enter_context(proxy("nginx", ports * 2, folder)) if binary else ports[0]
+                )
+                targets[name] = port, kind
                 preload(*targets[name], ((key, puts.value) for key in puts.keys))
             for workload, run in workloads.items():
-                label = f"Nginx, {strategy} {workload}"
+                label = f"{route}, {strategy} {workload}"
                 systems = {name: partial(run, *each) for name, each in targets.items()}
                 samples[label] = program.in_turns(label, options.rounds, systems)
-    results = report(servers.title(TITLE), samples)
+    results = report(servers.title(title), samples)
     rates = {name: each for name, each in results.items() if name.endswith("clients: rate")}
-    program.print_ratios(TITLE, rates, lambda _: COLUMNS["rate"])
-    return program.save(options, results, servers.versions())
+    program.print_ratios(title, rates, lambda _: COLUMNS["rate"])
+    program.save(options, results, servers.versions())
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@ from statistics import median
 from textwrap import fill, wrap
 
 from benchmarks.report.figures import LIMIT, Row, Run, amount, number
-from benchmarks.report.sections import SECTIONS, USES, Section
+from benchmarks.report.sections import NO_NGINX, SECTIONS, USES, Section
 
 NOISY = 0.1  # above this share of background load, a run should be repeated
 HEAD = ["dengine", "peer", "ratio (95% CI)"]
@@ -38,14 +38,22 @@ def noise_warning(run: Run) -> list[str]:
 def summary(run: Run) -> list[str]:
     """Return the lines that end a run: the main figures, each beside its fastest peer."""
     lines: list[str] = []
-    for section in SECTIONS:
-        rows = run.best_rows(figure for figure in section.figures.values() if figure.summary)
-        if rows:
+    shown = set()  # two sections may compare one measurement with different peers
+    for section in (NO_NGINX, *SECTIONS):
+        body = []
+        for figure in (each for each in section.figures.values() if each.summary):
+            ours = run.measurements.get(figure.measurement, {}).get("dengine")
+            if rows := run.rows(figure):
+                body.append([*cells(rows[0]), rows[0].verdict])
+            elif ours and figure.measurement not in shown:
+                body.append(
+                    [figure.label, amount(median(ours), figure.unit), "not installed", "", ""]
+                )
+            shown.add(figure.measurement)
+        if body:
             head = LINE.format(section.title, "dengine", "fastest peer", "ratio (95% CI)", "")
             lines.append(section.title if lines else head)
-        for row in rows:
-            label, *values = cells(row)
-            lines.append(LINE.format(f"  {label}", *values, row.verdict))
+        lines += [LINE.format(f"  {label}", *values) for label, *values in body]
     return [
         *map(str.rstrip, lines),
         *wrap(setup(run), WIDTH, break_on_hyphens=False),

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import subprocess
 import sys
 import time
@@ -12,8 +13,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from benchmarks import page
-from benchmarks.__main__ import select
+from benchmarks import page, proxied
+from benchmarks.__main__ import missing_servers, select
+from benchmarks.harness import servers
 from benchmarks.harness.arrivals import drive_at
 from benchmarks.harness.load import Connection, drive, skewed
 from benchmarks.harness.program import in_turns
@@ -22,6 +24,7 @@ from benchmarks.harness.servers import Dengine
 from benchmarks.report import tables
 from benchmarks.report.figures import Figure, Row, Run, Unit
 from benchmarks.report.sections import FIGURES
+from benchmarks.rivals import nginx
 from benchmarks.rivals.names import APSW, GLIDE, LMDB, SQLITE
 from tests.support.cluster import ROOT
 from tests.support.requirements import needs_program
@@ -180,6 +183,19 @@ def test_the_programs_of_make_bench_measure_their_figures(tmp_path: Path, name, 
         >= {f.measurement for f in FIGURES if f.measurement.startswith(prefix)}
         != set()
     )
+
+
+def test_latency_is_measured_without_nginx_and_etcd(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(nginx, "binary", lambda: None)
+    monkeypatch.setattr(servers, "versions", dict)
+    arguments = *select("quick", ["proxied"])["proxied"], "--json", str(tmp_path / "json")
+    monkeypatch.setattr(sys, "argv", ["proxied", *arguments])
+    proxied.main()
+    run = Run("make bench", "a machine", **json.loads((tmp_path / "json").read_text()))
+    head, latency, *_ = tables.summary(run)
+    assert head.startswith("Three nodes, without Nginx")
+    assert re.fullmatch(r" +put, 1 client: p50 +[\d.]+ .?s +not installed", latency)
+    assert "nginx-light" in missing_servers()
 
 
 def test_the_published_figures_are_those_of_the_recorded_run() -> None:
