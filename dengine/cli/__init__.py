@@ -15,16 +15,37 @@ from dengine.cli.arguments import Group
 from dengine.cli.credentials import add_credential_options
 from dengine.cli.output import print_error, status_of
 
-# Command name -> module. Modules are imported on demand, so that `serve` does not load rich.
-MODULES = {
-    "init": "init", "serve": "serve", "cluster": "cluster",
-    "put": "kv", "get": "kv", "delete": "kv",
-    "list": "listing", "watch": "watch", "status": "status", "config": "config",
-    "check": "check", "repair": "repair", "recover": "recover", "rejoin": "rejoin", "log": "log",
-    "snapshot": "snapshot", "backup": "backup", "restore": "backup", "transfer": "transfer",
-    "member": "member", "run": "run", "lease": "lease", "upgrade": "upgrade", "token": "token",
-    "certificates": "certificates", "export": "exporting", "import": "importing",
-}  # fmt: skip
+# Command name -> its module and summary. Modules are imported on demand, so that `serve` does not
+# load rich, and `--help` loads none of them.
+COMMANDS = {
+    "init": ("init", "Generate configuration and deployment files."),
+    "serve": ("serve", "Run a node until SIGINT or SIGTERM."),
+    "cluster": ("cluster", "Run a local cluster in the foreground."),
+    "put": ("kv", "Set KEY to VALUE and print the new revision."),
+    "get": ("kv", "Print the value of KEY."),
+    "delete": ("kv", "Delete KEY, or all keys with a prefix."),
+    "list": ("listing", "List keys and values, optionally by PREFIX or range."),
+    "watch": ("watch", "Watch keys for changes, optionally by PREFIX or range."),
+    "status": ("status", "Show the status of each node."),
+    "config": ("config", "Validate configuration files and list the settings."),
+    "check": ("check", "Verify the integrity of a data directory."),
+    "repair": ("repair", "Repair the data directory of a single-node cluster."),
+    "recover": ("recover", "Rebuild a cluster from one node after losing quorum."),
+    "rejoin": ("rejoin", "Rebuild a node's lost term and vote from its peers."),
+    "log": ("log", "Inspect the Raft log in a data directory."),
+    "snapshot": ("snapshot", "Make a running node write a snapshot now."),
+    "backup": ("backup", "Save a backup of a node to FILE."),
+    "restore": ("backup", "Restore a backup into a new data directory."),
+    "transfer": ("transfer", "Transfer leadership to another node."),
+    "member": ("member", "Manage cluster membership."),
+    "run": ("run", "Run a command while holding leadership."),
+    "lease": ("lease", "Manage leases."),
+    "upgrade": ("upgrade", "Finalize an upgrade by raising the cluster version."),
+    "token": ("token", "Manage access tokens."),
+    "certificates": ("certificates", "Issue TLS certificates signed by a private CA."),
+    "export": ("exporting", "Write all keys, or those with PREFIX, as JSON lines."),
+    "import": ("importing", "Write the keys in a FILE of JSON lines."),
+}
 # Exit status by error class; the first match wins. Any other dengine error exits with 1.
 EXIT: tuple[tuple[type[errors.Error], int], ...] = (
     (errors.ConfigError, 2),
@@ -37,17 +58,23 @@ class Root(Group):
     """Resolves subcommands, and reports a dengine error as one message and an exit status."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return sorted([*MODULES, *self.commands])
+        return sorted([*COMMANDS, *self.commands])
 
     def get_command(self, ctx: click.Context, name: str) -> click.Command | None:
-        if name not in MODULES:
+        if name not in COMMANDS:
             return self.commands.get(name)
-        module = f"dengine.cli.{MODULES[name]}"
-        if find_spec(module) is None:
+        if (module := module_of(name)) is None:
             return missing_command(name)
         function = f"{name}_" if iskeyword(name) else name
         command: click.Command = getattr(import_module(module), function)
         return add_credential_options(command)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        summaries = [
+            click.Command(name, help=summary) if module_of(name) else missing_command(name)
+            for name, (_, summary) in COMMANDS.items()
+        ]
+        click.Group(commands=[*summaries, *self.commands.values()]).format_commands(ctx, formatter)
 
     def invoke(self, ctx: click.Context) -> object:
         try:
@@ -76,6 +103,13 @@ class Root(Group):
             return super().make_context(info_name, args, parent, **extra)
         except OSError as e:
             sys.exit(status_of(e))
+
+
+def module_of(command: str) -> str | None:
+    """Return the name of the command's module, or None if it is not installed."""
+    module, _ = COMMANDS[command]
+    found = find_spec(f"dengine.cli.{module}")
+    return found.name if found else None
 
 
 def missing_command(name: str) -> click.Command:

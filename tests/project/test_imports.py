@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 import dengine
+from dengine.cli import COMMANDS, root
 from tests.support.cluster import ROOT
 
 # Each takes tens of milliseconds to import, and a client needs none of them.
@@ -37,12 +38,18 @@ def core(modules: set[str]) -> set[str]:
         "from dengine import Cache, Change, Database, Entry, Event",
         "from dengine.client import Client; Client('localhost:1').close()",
         "from dengine.cli import root; root.get_command(None, 'put')",
+        "from dengine.cli import root; root(['--help'], standalone_mode=False)",
     ],
 )
 def test_client_does_not_load_the_engine(code: str) -> None:
     modules = loaded(code)
     assert not core(modules)
     assert not modules & HEAVY
+
+
+def test_help_lists_the_summary_of_each_command() -> None:
+    for name, (_, summary) in COMMANDS.items():
+        assert summary == root.get_command(None, name).get_short_help_str(limit=100)
 
 
 NOT_FOR_STORES = {"asyncio", "ssl", "uvloop", "email", "tomllib", "prometheus_client", "rich",
