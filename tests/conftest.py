@@ -30,6 +30,7 @@ from tests.support.client_clock import ClientClock
 from tests.support.cluster import ROOT, SLOWDOWN, eventually
 from tests.support.compiled import SkipUnbuilt
 from tests.support.fake_node import Peer, serving
+from tests.support.sample import outside_the_sample
 
 COMPILED = importlib.util.find_spec("tests.sim.live") is not None
 LEAK_CHECKED = (
@@ -212,6 +213,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         choices=["quick", "long", "released", "all"],
         help="see tests/README.md; the default is all if a file is named, and quick otherwise",
     )
+    parser.addoption("--part", choices=["sample", "rest"], help="see tests/sample.toml")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -263,6 +265,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item], config: pytest.Confi
     if (tier := config.option.tier) != "all":
         config.hook.pytest_deselected(items=[item for item in items if tier_of(item) != tier])
         items[:] = [item for item in items if tier_of(item) == tier]
+    if part := config.option.part:
+        rest = outside_the_sample(items)
+        left_out = rest if part == "sample" else set(items) - rest
+        config.hook.pytest_deselected(items=list(left_out))
+        items[:] = [item for item in items if item not in left_out]
     for item in items:
         if (tier_of(item) != "quick" or SLOWDOWN > 1) and config.option.timeout is None:
             item.add_marker(pytest.mark.timeout(LONG_TIMEOUT_S))
