@@ -120,14 +120,12 @@ def parse(url: Url) -> Target:
         return Target("", [f"unix:{rest}"], options_in(query, CLIENT_OPTIONS))
     if scheme not in ("http", "https"):  # the rest is not shown, as it may contain a password
         raise ConfigError(f"unknown URL scheme {scheme!r}; {FORMS}")
-    hosts = [host.strip() for host in rest.removeprefix("//").split(",")]
-    if not rest.startswith("//") or not all(hosts):
+    if not rest.startswith("//") or not all(map(str.strip, rest[2:].split(","))):
         raise ConfigError(f"the URL lacks a host; {FORMS}")
-    return Target(
-        "",
-        [host if "://" in host else f"{scheme}://{host}" for host in hosts],
-        options_in(query, CLIENT_OPTIONS),
-    )
+    from dengine.client._urls import split_endpoints  # lazy, as a local store needs no client
+
+    endpoints = split_endpoints(f"{scheme}://{rest[2:].lstrip()}")
+    return Target("", endpoints, options_in(query, CLIENT_OPTIONS))
 
 
 def options_in(query: str, parsers: dict[str, Parser]) -> dict[str, object]:

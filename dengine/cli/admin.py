@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import socket
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import cache
 from http.client import BadStatusLine, HTTPException, HTTPResponse, IncompleteRead
 from typing import TYPE_CHECKING, TypeGuard, TypeVar
 from urllib.parse import urlsplit
@@ -15,8 +17,11 @@ import click
 
 from dengine import errors
 from dengine.cli.arguments import SECONDS
-from dengine.client._auth import load_credentials
-from dengine.client._connection import RAFT
+from dengine.client._auth import Credentials, load_credentials
+from dengine.client._connection import RAFT, NoTls
+from dengine.client._endpoint import Endpoint
+from dengine.client._network import Network
+from dengine.client._urls import has_scheme, split_endpoints
 
 if TYPE_CHECKING:
     from ssl import SSLError
@@ -30,7 +35,6 @@ INCOMPLETE = (ConnectionError, TimeoutError, BadStatusLine, IncompleteRead)
 # Paths that users tend to copy along with the address, e.g. from a load balancer's health check.
 PATHS = ("/health", "/ready", "/primary", "/replica", "/metrics", "/admin/status")
 USE_HEALTH_PORT = "use its health port (http.health_port in its configuration)"
-USE_RUNNING_NODE = "; specify the health port of a running node as http://HOST:PORT"
 
 
 def health_options(timeout: float, timeout_help: str, note: str = "") -> Callable[[F], F]:
@@ -56,18 +60,49 @@ def health_options(timeout: float, timeout_help: str, note: str = "") -> Callabl
 
 
 def urls_of(health: str) -> list[str]:
-    """Return the base URL of each address in a comma-separated list."""
-    return [url_of(text) for text in health.split(",") if text.strip()]
+    """Return the base URL of each address in a comma-separated list.
+
+    One that is to be tried with TLS first has no scheme. `send` chooses that.
+    """
+    refuse_password(health)
+    urls = []
+    for url in split_endpoints(health):
+        url = url.rstrip("/")
+        for path in PATHS:
+            url = url.removesuffix(path)
+        urls.append(url if has_scheme(url) or load_credentials().asks_for_tls else f"http://{url}")
+    return urls
 
 
 def url_of(health: str) -> str:
     """Return the base URL of the first address in a comma-separated list."""
-    refuse_password(health)
-    url = health.split(",")[0].strip().rstrip("/")
-    url = url if "//" in url else "http://" + url
-    for path in PATHS:
-        url = url.removesuffix(path)
-    return url
+    if not (urls := urls_of(health)):
+        raise errors.ConfigError("--health must list at least one node")
+    return urls[0]
+
+
+@cache
+def endpoint_at(address: str, credentials: Credentials) -> Endpoint:
+    return Endpoint(address, credentials, Network())
+
+
+def with_scheme(url: str, timeout: float) -> str:
+    """Add the scheme that the server uses, by the rules of the clients. Raises URLError."""
+    address, slash, path = url.partition("/")
+    endpoint = endpoint_at(address, load_credentials())
+    if endpoint.may_fall_back and (secure := endpoint.secure):
+        try:
+            with (
+                socket.create_connection((endpoint.host, endpoint.port), timeout) as connection,
+                suppress(NoTls),
+            ):
+                tls = secure(connection)
+                tls.handshake()
+                tls.flush()
+        except OSError as error:
+            if endpoint.may_fall_back:  # otherwise the request reports what is wrong with TLS
+                raise urllib.error.URLError(error) from None
+    return f"{endpoint.origin}{slash}{path}"
 
 
 def refuse_password(url: str) -> None:
@@ -81,6 +116,8 @@ def refuse_password(url: str) -> None:
 
 def send(url: str, timeout: float, method: str = "GET", body: object = None) -> HTTPResponse:
     """Send a request with this process's credentials and a JSON body. urllib errors propagate."""
+    timeout = min(timeout, MAX_TIMEOUT_S)
+    url = url if has_scheme(url) else with_scheme(url, timeout)
     request = urllib.request.Request(url, method=method)
     if body is not None:
         request.data = json.dumps(body).encode()
@@ -92,7 +129,7 @@ def send(url: str, timeout: float, method: str = "GET", body: object = None) -> 
     if request.type == "https":
         handlers.append(urllib.request.HTTPSHandler(context=credentials.context()))
     opener = urllib.request.build_opener(*handlers)
-    response: HTTPResponse = opener.open(request, timeout=min(timeout, MAX_TIMEOUT_S))
+    response: HTTPResponse = opener.open(request, timeout=timeout)
     return response
 
 
@@ -102,7 +139,7 @@ def open_response(
 ) -> Iterator[HTTPResponse]:
     """Yield the node's response, or raise a dengine error. Any method but GET changes state."""
     where = urlsplit(target)
-    url = f"{where.scheme}://{where.netloc}"
+    url = f"{where.scheme}://{where.netloc}" if has_scheme(target) else target.partition("/")[0]
     try:
         with send(target, timeout, method, body) as response:
             yield response
@@ -138,12 +175,18 @@ def changing(group: str) -> Iterator[None]:
         ) from None
 
 
+def use_running_node(url: str) -> str:
+    """Return the advice for a wrong address. It must not lead from TLS to plaintext."""
+    scheme = "http" if url.lower().startswith("http://") else "https"
+    return f"; specify the health port of a running node as {scheme}://HOST:PORT"
+
+
 def no_response(url: str, error: Exception) -> errors.UnavailableError:
     if isinstance(error, (json.JSONDecodeError, KeyError)):
         return errors.UnavailableError(
-            f"{url} responded, but is not a dengine node{USE_RUNNING_NODE}"
+            f"{url} responded, but is not a dengine node{use_running_node(url)}"
         )
-    advice = "" if is_tls_error(getattr(error, "reason", error)) else USE_RUNNING_NODE
+    advice = "" if is_tls_error(getattr(error, "reason", error)) else use_running_node(url)
     return errors.UnavailableError(f"no response from {url}: {failure_reason(error)}{advice}")
 
 
@@ -176,12 +219,12 @@ def error_from(url: str, error: urllib.error.HTTPError, *, changes: bool) -> err
     except (ValueError, KeyError, TypeError, AttributeError, HTTPException):
         message = f"{url} returned status {error.code}, but not in the format of a dengine node"
         if error.code < 500:
-            return errors.RequestError(message + USE_RUNNING_NODE)
+            return errors.RequestError(message + use_running_node(url))
         if changes:  # a proxy may have forwarded the request
             return errors.OutcomeUnknownError(
                 f"{message}; the request may have succeeded, so check before retrying"
             )
-        return errors.UnavailableError(message + USE_RUNNING_NODE)
+        return errors.UnavailableError(message + use_running_node(url))
     # Nodes send this code on both ports, so only the text of the advice tells them apart.
     if code == "not_found" and "/kv" in text:
         return errors.RequestError(f"{url} is the HTTP port of a node; {USE_HEALTH_PORT}")

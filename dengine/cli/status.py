@@ -27,6 +27,7 @@ from dengine.cli.admin import failure_reason
 from dengine.cli.arguments import Seconds
 from dengine.cli.attach import attached, directory_option
 from dengine.cli.output import console
+from dengine.client._urls import split_endpoints
 
 if TYPE_CHECKING:
     from dengine.cli.responses import Report, Status
@@ -64,7 +65,7 @@ def status(
     committed entries that the node has not applied yet. With --watch and --json, prints one line of
     JSON per refresh. Exits with status 3 if no node responds.
     """
-    urls = [url.strip().rstrip("/") for url in health.split(",") if url.strip()]
+    urls = [url.rstrip("/") for url in split_endpoints(health)]
     admin.refuse_password(health)
     take: Callable[[], list[Report]] = partial(sample, urls, timeout)
     if directory is not None:

@@ -44,7 +44,14 @@ class Credentials(NamedTuple):
             token = latest.token
         return f"Authorization: Bearer {token}\r\n" if token else ""
 
-    def secure(self, host: str) -> Callable[[socket], TlsSocket]:
+    @property
+    def asks_for_tls(self) -> bool:
+        """Whether an address without a scheme is tried with TLS first."""
+        return bool(self.ca or self.certificate)
+
+    def secure(
+        self, host: str, on_first_bytes: Callable[[bytes], None]
+    ) -> Callable[[socket], TlsSocket]:
         """Return a function that wraps a socket to `host` in TLS. Raises ConfigError."""
         from dengine.client._tls import TlsSocket
 
@@ -54,7 +61,7 @@ class Credentials(NamedTuple):
             nonlocal context
             with suppress(ConfigError):  # the files may be being rewritten; keep the last context
                 context = context_of(self, *self.stamps())
-            return TlsSocket(sock, context, host)
+            return TlsSocket(sock, context, host, on_first_bytes)
 
         return secured
 

@@ -23,10 +23,11 @@ from dengine.client._auth import File, load_credentials
 from dengine.client._commands.kv import Request
 from dengine.client._commands.watch import WatchState
 from dengine.client._connection import ResponseStream
-from dengine.client._endpoint import Endpoint, split_endpoints
+from dengine.client._endpoint import Endpoint
 from dengine.client._leader import LeaderSearch
 from dengine.client._network import Network
 from dengine.client._retry import Latency, RetryLoop, Steps, send
+from dengine.client._urls import split_endpoints
 
 T = TypeVar("T")
 
@@ -45,12 +46,9 @@ class BaseClient:
         ca: File | None = None,
         certificate: File | tuple[File, File] | None = None,
     ) -> None:
-        urls = [endpoints] if isinstance(endpoints, str) else endpoints
         credentials = load_credentials(token, ca, certificate)
         self._endpoints = [
-            Endpoint(url, credentials, self._network)
-            for text in urls
-            for url in split_endpoints(text)
+            Endpoint(url, credentials, self._network) for url in split_endpoints(endpoints)
         ]
         if not self._endpoints:
             raise errors.ConfigError("endpoints: none given; pass at least one URL")

@@ -1,32 +1,28 @@
-"""Endpoints: URL parsing, the addresses that a host resolves to, and a pool for each address."""
+"""Endpoints: whether they use TLS, the addresses of their hosts, and a pool for each address."""
 
 from __future__ import annotations
 
 import os
-import re
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from math import inf
 from typing import TYPE_CHECKING
-from urllib.parse import urlsplit
 
-from dengine import errors
 from dengine.client._auth import Credentials
-from dengine.client._connection import Connection
+from dengine.client._connection import Connection, NoTls
 from dengine.client._network import Lookup, Network
 from dengine.client._resolver import Resolved, SocketAddress, addresses_of
+from dengine.client._urls import has_scheme, is_socket, parts_of, socket_path_of
 
 if TYPE_CHECKING:
     from dengine.client._tls import TlsSocket
 
 MAX_IDLE_S = 10.0  # maximum idle time before reuse; nodes close connections after 15 s
 CURRENT_S = 1.0  # how long a lookup or a response shows that an address belongs to its host name
+TLS_RECORDS = b"\x15", b"\x16"  # the first byte of an alert, and of a handshake
 NO_SUCH_NAME = socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME)
-PORTS = {"http": 80, "https": 443}
-UNIX = r"(?i:unix):(?![0-9]+/*\s*(?:,|$))"  # unix:8081 is a host and a port
-# One endpoint of a list. In the path of a socket, a comma separates only before another scheme.
-LISTED = rf"\s*{UNIX}(?:[^,]|,(?!\s*(?:(?i:unix:|https?://)|,|$)))*|[^,]+"
 
 
 class Address:
@@ -127,13 +123,14 @@ class Endpoint:
     lookup_started = 0.0
 
     secure: Callable[[socket.socket], TlsSocket] | None = None
+    may_fall_back = False  # to plaintext: it was given without a scheme, and has not spoken TLS
 
     def __init__(self, url: str, credentials: Credentials, network: Network) -> None:
         """Raise ConfigError for an invalid URL."""
         self.credentials = credentials
         self.network = network
         self.addresses: list[Address] = []
-        if re.match(UNIX, url.strip()):
+        if is_socket(url.strip()):
             self.host = socket_path_of(url)
             self.port = 0
             self.name = "localhost"
@@ -143,13 +140,30 @@ class Endpoint:
         scheme, self.host, self.port = parts_of(url)
         name = f"[{self.host}]" if ":" in self.host else self.host
         self.name = f"{name}:{self.port}"  # for the Host header
-        self.url = f"{scheme}://{self.name}"
-        if scheme == "https":
-            self.secure = credentials.secure(self.host)
+        self.may_fall_back = credentials.asks_for_tls and not has_scheme(url)
+        self.url = self.name if self.may_fall_back else f"{scheme}://{self.name}"
+        if scheme == "https" or self.may_fall_back:
+            self.secure = credentials.secure(self.host, self.on_first_bytes)
         try:
             self.update(addresses_of(self.host, self.port, socket.AI_NUMERICHOST))
         except (socket.gaierror, UnicodeError):
             self.is_name = True
+
+    @property
+    def origin(self) -> str:
+        """The scheme, host and port of its next connection."""
+        return f"{'https' if self.secure else 'http'}://{self.name}"
+
+    def on_first_bytes(self, data: bytes) -> None:
+        """Decide by the response to a TLS handshake whether to use TLS. Raise NoTls if not."""
+        if self.may_fall_back and data.startswith(b"HTTP/"):
+            self.secure = None
+            warn_once_of_plaintext(self.name)
+            raise NoTls("the server does not use TLS")
+        if self.may_fall_back and data.startswith(TLS_RECORDS):
+            self.may_fall_back = False
+            self.secure = self.secure or self.credentials.secure(self.host, self.on_first_bytes)
+            self.url = self.origin
 
     def mark_failed(self) -> None:
         self.failed = self.network.now()
@@ -200,87 +214,13 @@ class Endpoint:
             connection.close()
 
 
-def split_endpoints(text: str) -> list[str]:
-    """Return the endpoints of a comma-separated list."""
-    return [url for url in re.findall(LISTED, text) if url.strip()]
+@lru_cache(1024)
+def warn_once_of_plaintext(name: str) -> None:
+    import logging
 
-
-def socket_path_of(text: str) -> str:
-    """Return the absolute path in unix:PATH or unix:///PATH. Raises ConfigError."""
-    url = text.strip()
-    path = url[len("unix:") :]
-    if not hasattr(socket, "AF_UNIX"):
-        raise errors.ConfigError(
-            f"endpoint {url!r}: this system has no Unix sockets; use http://HOST:PORT"
-        )
-    if not os.path.basename(path) or "\0" in path or re.match("//[^/]", path):
-        raise errors.ConfigError(
-            f"endpoint {url!r}: is not the path of a socket; use "
-            "unix:/ABSOLUTE/PATH or unix:RELATIVE/PATH"
-        )
-    try:
-        return path.removeprefix("//") if os.path.isabs(path) else os.path.join(os.getcwd(), path)
-    except OSError as error:
-        raise errors.ConfigError(
-            f"endpoint {url!r}: cannot find the current directory: "
-            f"{error.strerror}; use an absolute path"
-        ) from None
-
-
-def parts_of(text: str, what: str = "endpoint") -> tuple[str, str, int]:
-    """Return the scheme, host and port of a URL or HOST:PORT.
-
-    Raises ConfigError, whose message calls the value `what`.
-    """
-    url = text.strip()
-    label = f"{what} {url!r}"
-    example = "use http://HOST:PORT, and separate several with commas"
-    if url.startswith((".", "~", "/")) and not url.startswith("//"):
-        raise errors.ConfigError(
-            f"{label}: is a path, but clients connect to running nodes; "
-            f"{example}; dengine.open opens a directory, and unix:PATH names "
-            "a socket"
-        )
-    if "@" in url:  # checked first, because the other messages quote the URL
-        scheme = next((each for each in ("http://", "https://") if url.startswith(each)), "")
-        raise errors.ConfigError(
-            f"{what} {scheme}…@{url.rpartition('@')[2]}: has a password, which"
-            " would appear in logs; remove it, and pass the token with "
-            "token= or in $DENGINE_ACCESS_TOKEN"
-        )
-    bare = url.lower().removeprefix("http://").removeprefix("https://").rstrip("/")
-    if is_ipv6(bare) or is_ipv6(bare.rpartition(":")[0]) or ("[" in url) != ("]" in url):
-        raise errors.ConfigError(
-            f"{label}: an IPv6 address must be in brackets; use http://[ADDRESS]:PORT"
-        )
-    try:
-        parts = urlsplit(url if "://" in url else f"http://{url.removeprefix('//')}")
-        host = parts.hostname or ""
-        port = parts.port
-    except ValueError:
-        raise errors.ConfigError(f"{label}: port must be from 1 to 65535; {example}") from None
-    if (
-        parts.scheme not in PORTS
-        or port == 0
-        or (host.lower() in ("http", "https") and parts.path)
-        or any(c.isspace() for c in parts.netloc)
-    ):
-        raise errors.ConfigError(f"{label}: is not a valid node address; {example}")
-    if not host or host.isdigit():
-        raise errors.ConfigError(
-            f"{label}: has no host; use http://127.0.0.1:"
-            f"{port or host or 'PORT'} for a node on this machine"
-        )
-    if parts.path.strip("/") or parts.query or parts.fragment:
-        raise errors.ConfigError(
-            f"{label}: must not have a path; use {parts.scheme}://{parts.netloc}"
-        )
-    with suppress(UnicodeError):  # an invalid name fails later, in the lookup
-        host = host if host.isascii() else host.encode("idna").decode()
-    return parts.scheme, host, port or PORTS[parts.scheme]
-
-
-def is_ipv6(text: str) -> bool:
-    with suppress(OSError, UnicodeError, ValueError):
-        return bool(socket.inet_pton(socket.AF_INET6, text))
-    return False
+    logging.getLogger("dengine.tls").warning(
+        "%s does not use TLS, so the token and the data are sent in plaintext; write https://%s "
+        "to forbid that",
+        name,
+        name,
+    )

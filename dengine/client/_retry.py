@@ -28,7 +28,14 @@ from dengine import errors
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.outcomes import OUTCOMES, Action, Data, OutcomeSpec
 from dengine.client._commands.kv import LEADER, Request
-from dengine.client._connection import MALFORMED, Connection, Response, TransportError, WrongPort
+from dengine.client._connection import (
+    MALFORMED,
+    Connection,
+    NoTls,
+    Response,
+    TransportError,
+    WrongPort,
+)
 from dengine.client._endpoint import CURRENT_S, Address, Endpoint
 from dengine.client._network import Lookup, Network, reason
 from dengine.client._response import HTTP_PORT, ErrorResponse, error_of, parse_error, retry_after
@@ -385,6 +392,10 @@ class RetryLoop(Generic[T]):
         self.in_flight.pop(connection.fd).abort()
         if isinstance(error, WrongPort):
             self.reject(errors.RequestError(f"{connection.address.url} is {error}: {HTTP_PORT}"))
+            return None
+        if isinstance(error, NoTls):
+            self.targets.start_round(without=[each.address for each in self.in_flight.values()])
+            self.schedule_next()
             return None
         if error.sent:
             self.failures.record_lost_response()

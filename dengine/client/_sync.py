@@ -54,7 +54,7 @@ class Client(HttpBackend, Database):
 
     Args:
         endpoints: The HTTP URLs of the nodes or of proxies in front of them, or Unix sockets as
-            `unix:PATH`.
+            `unix:PATH`. A scheme applies to later hosts without one, as in `https://a,b`.
         timeout: For how many seconds a request is retried. The default of 6 is longer than the
             nodes' own deadline of 5 s, so that a node can still report whether a write was
             proposed. Most methods accept a `timeout` that overrides it.

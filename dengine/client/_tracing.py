@@ -75,11 +75,10 @@ def traced(loop: RetryLoop[T], results: list[T]) -> Steps[None]:
     finally:
         if loop.responded is not None:
             endpoint, status = loop.responded
-            origin = endpoint.url if endpoint.port else f"http://{endpoint.name}"
             span.set_attributes(
                 {
                     "http.response.status_code": status,
-                    "url.full": origin + request.path,
+                    "url.full": endpoint.origin + request.path,
                     "server.address": endpoint.host,
                 }
             )

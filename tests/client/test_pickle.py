@@ -44,7 +44,7 @@ def test_settings_are_kept(tmp_path):
     with chdir(tmp_path):
         data = pickle.dumps(
             AsyncClient(
-                "[::1]:1,unix:a,b",
+                "http://[::1]:1,unix:a,b",
                 7,
                 max_calls=8,
                 silence=9,
