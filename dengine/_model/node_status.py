@@ -54,6 +54,7 @@ class CoreStatus(TypedDict):
     level_kept_by: list[VersionBlocker]
     lease_ms: int
     starts: dict[int, int]
+    incarnations: dict[int, str]
     connected: list[int]
     snapshot_transfers: list[dict[str, int]]
     counters: dict[str, int]

@@ -11,23 +11,23 @@ import logging
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from dengine._core.node.peer import Peer, decode_discovery, encode_discovery
+from dengine._core.node.peer import decode_hello, encode_discovery
 from dengine._node.datadir import has_node
 from dengine._node.resolver import reason
 from dengine._node.transport import HANDSHAKE_S, dial
 from dengine._security.tls import identity_of
 from dengine._system.logs import LogRateLimiter, with_count
 from dengine.config._schema import LEARNER, split_address
-from dengine.errors import FormatError
 
 if TYPE_CHECKING:
     from dengine._security.tls import Identity
-    from dengine.config import Config, Member
+    from dengine.config import Config
 
 log = logging.getLogger("dengine.join")
 
 RETRY_S = 0.5  # delay before querying all peers again
 NO_NODE = 0  # both ids in a query that does not come from an empty node
+Hello = dict[str, int]  # the fields of a handshake; see _core/raft/wire.pxd
 
 
 async def cluster_to_join(config: Config) -> int:
@@ -44,7 +44,7 @@ async def cluster_to_join(config: Config) -> int:
             try:
                 async with asyncio.timeout(HANDSHAKE_S):
                     if found := await _query(identity, cluster.node_id, member.id, member.address):
-                        return found
+                        return found["cluster"]
             except (OSError, TimeoutError, ValueError) as error:
                 why = reason(error)
             refused.append(f"node {member.id} at {member.address}: {why}")
@@ -64,46 +64,17 @@ async def cluster_to_join(config: Config) -> int:
     return 0
 
 
-async def refuse_second_cluster(config: Config, identity: Identity | None, own: int) -> None:
-    """Raise FormatError if a configured peer is running in another cluster than `own`.
-
-    For a joining node that is the only member in its directory, as after a restore. It needs no
-    votes, so clients of the same addresses would reach two leaders with different data.
-    """
-    cluster = config.cluster
-
-    async def cluster_of(member: Member) -> int:
-        with suppress(OSError, ValueError):
-            async with asyncio.timeout(HANDSHAKE_S):
-                return await _query(identity, NO_NODE, NO_NODE, member.address)
-        return 0
-
-    found = await asyncio.gather(*map(cluster_of, cluster.peers))
-    for member, other in zip(cluster.peers, found, strict=True):
-        if other not in (0, own):
-            raise FormatError(
-                f"{cluster.db_root_dir} holds a single-node cluster, but node {member.id} at "
-                f"{member.address} is running in another cluster; to join that one, start with an "
-                f"empty directory and run `dengine member replace {cluster.node_id}`; to use this "
-                "data instead, first stop the other nodes and move their directories away, or "
-                "remove them from cluster.initial_cluster"
-            )
+async def identify(
+    identity: Identity | None, address: str, seconds: float = HANDSHAKE_S
+) -> Hello | None:
+    """Return the handshake of the node at this address, or None if none responds."""
+    with suppress(OSError, ValueError):
+        async with asyncio.timeout(seconds):
+            return await _query(identity, NO_NODE, NO_NODE, address)
+    return None
 
 
-class QueryOnlyPeer(Peer):
-    """An accepted connection that responds only to `refuse_second_cluster`.
-
-    Empty nodes get no cluster id until a member is added, so that a restore can be repeated.
-    """
-
-    def data_received(self, data: bytes) -> None:
-        if data == encode_discovery(NO_NODE, NO_NODE):
-            super().data_received(data)
-        else:
-            self.abort()
-
-
-async def _query(identity: Identity | None, own: int, node: int, address: str) -> int:
+async def _query(identity: Identity | None, own: int, node: int, address: str) -> Hello | None:
     host, port = split_address(address)
     reader, writer = await dial(
         identity,
@@ -114,10 +85,10 @@ async def _query(identity: Identity | None, own: int, node: int, address: str) -
     try:
         writer.write(encode_discovery(own, node))
         data = b""
-        while (found := decode_discovery(data)) is None:
+        while (found := decode_hello(data)) is None:
             more = await reader.read(4096)
             if not more:
-                return 0
+                return None
             data += more
         return found
     finally:

@@ -18,13 +18,14 @@ from dengine._core.node.peer import Peer
 from dengine._node import ports, resolver
 from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
 from dengine._node.diagnostics import Diagnostics, opening
-from dengine._node.join import QueryOnlyPeer, refuse_second_cluster
+from dengine._node.join import identify
+from dengine._node.sole_member import QueryOnlyPeer, SoleMember
 from dengine._node.transport import HANDSHAKE_S, dial, listen
 from dengine._security.tls import hosts_in, identity_of, is_for, is_of_node
 from dengine._system import logs
 from dengine._system.files import Files
 from dengine._system.wakeup import Wakeup
-from dengine.config._schema import LEARNER, is_address, split_address
+from dengine.config._schema import is_address, split_address
 from dengine.errors import (
     ConfigError,
     OutcomeUnknownError,
@@ -53,6 +54,7 @@ EMPTY_CHECKS = 12  # checks for which an empty node waits for a leader before it
 CONNECT_S = 1.0  # timeout for the TCP connection; short, so that a returning host is soon reached
 MAX_PENDING = 64  # maximum connections that have not completed the handshake
 CHANGE_S = 10.0  # timeout for committing a membership change
+BIND_S = 2.0  # for a running learner to connect, once the wait before dialling it is over
 LISTEN_RETRY_S = 5.0  # retry delay after failing to bind the peer port
 TLS_RELOAD_S = 10.0  # interval between checks for changed TLS files
 NUMBER = re.compile(r"\d+")  # masks indexes and ports, so that repeats of a warning match
@@ -96,7 +98,7 @@ class Node:
         self._tried: dict[tuple[int, bool], str] = {}  # the address dialled last; same keys
         self._reached: dict[int, str] = {}  # the address at which a node last responded
         self._raft_port = list(raft_port)
-        self._accept_as = Peer
+        self._sole: SoleMember | None = None  # until a node that started alone has a peer
         self._servers: list[Listener | asyncio.Server] = []
         self._listening: asyncio.Task[None] | None = None
         self._reloading: asyncio.Task[None] | None = None
@@ -140,12 +142,12 @@ class Node:
         self.driver.core.warnings.clear()
         if len(self.members) > 1:
             await self._listen()
-        elif self.config.cluster.peers and self.config.cluster.me.role == LEARNER:
-            self._accept_as = QueryOnlyPeer
-            with contextlib.suppress(ConfigError):  # an Engine that is alone can do without a port
-                await self._listen()  # first, so that two such nodes cannot miss each other
-            own = int(status.report(self.driver)["cluster_id"], 16)
-            await refuse_second_cluster(self.config, self.identity, own)
+        elif self.driver.core.single_node and not self._from_directory:
+            self._sole = SoleMember(self.config, self.identity, self.driver)
+            if self.config.cluster.peers:
+                with contextlib.suppress(ConfigError):  # an Engine can do without a port
+                    await self._listen()  # first, so that two such nodes cannot miss each other
+            await self._sole.check()
         self.driver.membership.on_members = lambda: self.loop.call_soon(self._follow_members)
         self._wakeup = Wakeup()
         self.driver.on_fatal = self._on_fatal
@@ -291,6 +293,8 @@ class Node:
             task.cancel()
         if self._reloading is not None:
             self._reloading.cancel()
+        if self._sole is not None:
+            self._sole.close()
         for server in self._servers:
             server.close()
         for peer in [*self._peers.values(), *self._pending]:
@@ -326,8 +330,9 @@ class Node:
         if self._closed or self.failed.done():
             return
         others = set(self.members) - {self.id}
-        if others:
-            self._accept_as = Peer
+        if others and self._sole is not None:
+            self._sole.close()
+            self._sole = None
         for node in others:
             for bulk in (False, True):
                 if (node, bulk) not in self._dialling:
@@ -372,7 +377,12 @@ class Node:
 
     # ----------------------------------------------------------------------------- connections
     def _accept(self) -> Peer:
-        peer = self._accept_as(self.driver, 0, self._on_event, self._on_up, self._on_lost)
+        arguments = self.driver, 0, self._on_event, self._on_up, self._on_lost
+        if self._sole is None:
+            peer = Peer(*arguments)
+        else:
+            peer = QueryOnlyPeer(*arguments)
+            peer.member = self._sole
         if self.identity is not None:
             peer.authenticate = self._authenticate
         self._pending.add(peer)
@@ -485,6 +495,7 @@ class Node:
     def _on_event(self, peer: Peer, text: str) -> None:
         if peer.dialled and not peer.was_up:
             self._refused.add(peer)
+        if peer in self._refused and not peer.up:
             self.diagnostics.refused(peer.node, peer.address(), text)
             return
         who = f"node {peer.node}" if peer.node else "a peer connection"
@@ -555,6 +566,34 @@ class Node:
             )
         if what == "add" and not is_address(address):
             raise RequestError(f"{address!r} is not a valid address; use host:port")
+        await self._commit_change(what, node, address, promote=promote)
+        if what == "add" and await self._has_unknown_data(node, address):
+            problem = (
+                f"the node at {address} has data that this cluster cannot identify; first check "
+                "that address, which may belong to another cluster; only if it is right, restart "
+                "the node with an empty directory and `join = true`"
+            )
+            try:
+                await self._commit_change("remove", node)
+            except (RequestError, UnavailableError, OutcomeUnknownError):
+                raise OutcomeUnknownError(f"{problem}; see `dengine member list`") from None
+            raise RequestError(f"node {node} was not added: {problem}, and add it again")
+
+    async def _has_unknown_data(self, node: int, address: str) -> bool:
+        """Return whether a new learner is running with data, and the core does not accept it."""
+        hello = await identify(self.identity, address, CONNECT_S)
+        if hello is None or hello["last"] == hello["config"] == 0:
+            return False
+        until = self.loop.time() + 2 * self._min_timeout_s + BIND_S
+        while node not in status.report(self.driver)["incarnations"]:
+            if self.loop.time() > until:
+                return True
+            await asyncio.sleep(TICK_S)
+        return False
+
+    async def _commit_change(
+        self, what: str, node: int, address: str = "", *, promote: bool = False
+    ) -> None:
         change.change(self.driver, what, node, address.encode(), promote)
         began = status.report(self.driver)["term"]
         with contextlib.suppress(TimeoutError):

@@ -542,6 +542,11 @@ def test_restored_node_does_not_serve_next_to_its_old_cluster(tmp_path: Path) ->
         assert node.process.wait(START_S) == 1
         assert "is running in another cluster" in node.log.read_text()
         cluster.kill(3)
+        node.process = cluster.spawn(1)
+        assert node.process.wait(START_S) == 1
+        assert "was running in another cluster" in node.log.read_text()
+        node.data.rename(tmp_path / "refused")
+        run("restore", tmp_path / "f", node.data, status=0)
         cluster.start(1)
         assert cluster.get(1, "k").json == {"value": "old"}
 

@@ -482,6 +482,8 @@ def test_lagging_member_cannot_evict_a_member(make, config, obeyed):
     """A removal notice is ignored if its configuration is older than the one that added the
     node."""
     c = make(3)
+    c.kill(1)
+    c.run_for(50_000)
     peer, wire = connect(c, 0)
     other = c.nodes[1].setup
     peer.data_received(

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from dengine.errors import InvariantError
+from dengine.errors import CorruptionError
 from tests.core.bare_rafts import (
     APPEND,
     DIVERGED,
@@ -65,7 +65,7 @@ def test_stale_append_truncates_nothing():
 
 def test_committed_entries_are_never_truncated():
     raft = BareRaft(2, log=[1, 1], term=1, commit=2)
-    with pytest.raises(InvariantError, match="committed"):
+    with pytest.raises(CorruptionError, match=r"committed.*dengine recover"):
         raft.step(APPEND, 1, 3, index=1, index_term=1, entries=[3], round=1)
 
 

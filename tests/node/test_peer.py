@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from dengine import Engine
-from dengine._core.node.peer import Peer, decode_discovery, encode_discovery
+from dengine._core.node.peer import Peer, decode_hello, encode_discovery
 from dengine._node.datadir import cluster_id
 from dengine.config import loads
 from tests.sim import views
@@ -147,10 +147,10 @@ def test_discovery_returns_the_cluster_id(tmp_path: Path, caplog: pytest.LogCapt
     async def run() -> None:
         async with node(tmp_path) as (_, port):
             received = await talk(port, encode_discovery(9, 3))
-            assert decode_discovery(received) == cluster_id("strangers", [1, 2, 3])
-            assert decode_discovery(received[:-1]) is None
+            assert decode_hello(received)["cluster"] == cluster_id("strangers", [1, 2, 3])
+            assert decode_hello(received[:-1]) is None
             with pytest.raises(ValueError, match="not a dengine peer"):
-                decode_discovery(b"HTTP/1.1 400 Bad Request\r\n" * 20)
+                decode_hello(b"HTTP/1.1 400 Bad Request\r\n" * 20)
 
     with caplog.at_level(logging.WARNING, "dengine"):
         asyncio.run(run())

@@ -130,7 +130,8 @@ cdef class AdminCluster(Network):
                 term = max(term, other.driver.core.raft.saved_term)
                 slot = other.driver.core.slot_by_id(i + 1)
                 if slot >= 0:
-                    start = max(start, other.driver.core.contacts[slot].start)
+                    start = max(start, other.driver.core.latest_start(
+                        slot, node.setup.incarnation).number)
         self.count("rejoined")
         recreate_meta(&node.disk.io, PATH.encode(), node.setup, term, start)
         self.checks.on_rejoin(i, term)

@@ -14,7 +14,7 @@ from dengine._core.node.driver cimport Driver
 from dengine._core.raft.members cimport ConfigEntry, slot_in
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.raft cimport Raft
-from dengine._core.raft.wire cimport FRAME_OK, Frame, frame_check
+from dengine._core.raft.wire cimport FRAME_BYE, FRAME_OK, Frame, frame_check
 from dengine._core.snapshot.metadata cimport engine_encode
 from dengine._core.store.command cimport (BATCH, COMMAND_HEADER, DELETE, DELETE_IF, EXISTS, GET,
                                           GRANT, IS_REVISION, LOCK, MACHINE_COMMAND, PUT, PUT_IF,
@@ -480,6 +480,8 @@ cdef class Cluster(AdminCluster):
         cdef SimNode n = <SimNode>self.nodes[node]
         if frame_check(data, len(data), &f, &used) != FRAME_OK:
             return "no frame"
+        if f.kind == FRAME_BYE:
+            return frames.on_bye(n.driver, peer + 1, n.driver.core.contacts[peer].incarnation, &f)
         return frames.receive(n.driver, peer, &f)
 
     def seats(self, int i):
@@ -607,9 +609,7 @@ cdef class Cluster(AdminCluster):
     def visit(self, int i, int visitor):
         """Admit a non-member at node i as if it had recently been a member. Return its slot."""
         cdef Driver driver = (<SimNode>self.nodes[i]).driver
-        return driver.membership.admit(visitor + 1,
-                                       (<SimNode>self.nodes[visitor]).setup.incarnation,
-                                       driver.core.raft.config_index + 1)
+        return driver.membership.admit(visitor + 1, driver.core.raft.config_index + 1)
 
     def same_results(self, int i, int j):
         """Return whether two nodes cache the same results, by session and by idempotency key.

@@ -24,6 +24,7 @@ cdef class MemLink(Link):
     cdef bint open                          # the owner has not noticed a disconnect
     cdef bint up                            # the handshake succeeded on this side
     cdef uint64_t max_version               # from the peer's handshake
+    cdef uint64_t incarnation               # likewise
     cdef bint broken                        # nothing that is sent from now on arrives
     cdef MemLink other
     cdef object queue                       # of bytes in flight

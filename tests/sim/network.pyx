@@ -298,8 +298,10 @@ cdef class Network(Nodes):
             raise Violation(f"node {link.owner + 1} mistakes the directory of node {link.peer + 1} "
                             "for an outdated copy")
         link.up = True
+        link.incarnation = h.incarnation
+        node.driver.membership.disconnect(slot)     # a node of another cluster may have the slot
         frames.link_up(node.driver, link.slot, link, &h)
-        frames.bulk_up(node.driver, link.slot, link)
+        frames.bulk_up(node.driver, link.slot, link, &h)
         return None
 
     cdef bint has_unknown_entry(self, MemLink link, const Frame *f) except -1:
@@ -333,6 +335,8 @@ cdef class Network(Nodes):
         cdef SimNode node = <SimNode>self.nodes[link.owner]
         cdef Outbox box = Outbox()
         self.count("removed node refused" if removed else "stranger refused")
+        if removed and not link.dialled:
+            self.put_hello(link, box)
         box.begin(FRAME_BYE, REMOVED if removed else 0, 0)
         if removed:
             box.put_u64(node.driver.core.raft.config_index)
@@ -342,7 +346,7 @@ cdef class Network(Nodes):
 
     cdef object on_bye(self, MemLink link, const Frame *f):
         cdef SimNode node = <SimNode>self.nodes[link.owner]
-        frames.on_bye(node.driver, link.slot, f)
+        frames.on_bye(node.driver, link.peer + 1, link.incarnation, f)
         link.refused = True
         self.break_link(link)
         self.down(link)
@@ -350,13 +354,16 @@ cdef class Network(Nodes):
 
     def send_hello(self, MemLink link not None):
         """Send the handshake, the first frame of each side."""
-        cdef Hello h
         cdef Outbox box = Outbox()
+        self.put_hello(link, box)
+        self.transmit(link, PyBytes_FromStringAndSize(box.data, box.size))
+
+    def put_hello(self, MemLink link not None, Outbox box not None):
+        cdef Hello h
         frames.hello((<SimNode>self.nodes[link.owner]).driver, link.peer + 1, &h)
         if (<SimNode>self.nodes[link.owner]).old:
             h.max_version = 2 if (<SimNode>self.nodes[link.owner]).old_version == 2 else 0
         box.hello(&h)
-        self.transmit(link, PyBytes_FromStringAndSize(box.data, box.size))
 
     cdef int dial(self, int a, int b) except -1:
         """Connect node a to node b, replacing a half-open connection."""
@@ -455,6 +462,22 @@ cdef class Network(Nodes):
         cdef MemLink link = (<SimNode>self.nodes[a]).links[b]
         if link is not None:
             self.break_link(link)
+
+    def vacate(self, int i, int slot):
+        """End the connections in a slot of node i, because a newer one replaces them."""
+        cdef SimNode node = <SimNode>self.nodes[i]
+        link = node.driver.core.links[slot]
+        node.driver.membership.disconnect(slot)
+        if isinstance(link, MemLink):
+            self.down(link)
+
+    def is_running(self, int i):
+        return (<SimNode>self.nodes[i]).alive and not (<SimNode>self.nodes[i]).paused
+
+    def after_input(self, int i):
+        """Run the workers and checks of node i, after input that did not come over these links."""
+        self.check_switch(self.nodes[i])
+        self.after_step(self.nodes[i])
 
     def cover(self):
         """Return the coverage counters, including frames by kind and role changes."""

@@ -16,7 +16,7 @@
 # alone decides. The portable backend has neither, and assumes a loss after every unclean shutdown.
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
-from dengine._core.base.interfaces cimport PAGE, Io
+from dengine._core.base.interfaces cimport MAX_MEMBERS, PAGE, Io
 from dengine._core.disk.jobs cimport HardState
 
 cdef enum:
@@ -41,6 +41,7 @@ cdef packed struct MetaSlot:
 
 cdef enum:
     EXTENSION_AT = 256          # offset of SlotExtension in the slot, within its first sector
+    REFUSAL_AT = 272            # offset of Refusal, right behind it
 
 cdef packed struct SlotExtension:
     # Optional fields. Released versions ignore them when reading format 1 and write them as zero.
@@ -48,12 +49,22 @@ cdef packed struct SlotExtension:
     uint32_t crc                # of the remaining fields
     uint64_t mount              # Io.mount of the run identified by `boot_id`; 0: unknown
 
+cdef packed struct Refusal:
+    # Why the node must not serve, even if no peer responds at its next start. Normally all zero.
+    # Releases before 0.8 ignore these bytes and write them as zero.
+    uint32_t crc                # of the remaining fields
+    uint32_t is_restored        # 1: it has not served with a configuration since its restore
+    uint64_t witness            # a node that knew a later state of this directory, or 0
+    uint64_t rivals[MAX_MEMBERS]    # peers that ran another cluster when this one was restored
+
 cdef enum SlotFault:
     SLOT_DAMAGED = 1
     SLOT_NEWER = 2              # it has a newer format
 
 # Return 0 or a SlotFault.
 cdef int slot_decode(const char *page, MetaSlot *out) noexcept nogil
+cdef Refusal refusal_in(const char *page) noexcept nogil
+cdef list rivals_in(const Refusal *refusal)
 
 
 cdef class Meta:
@@ -62,6 +73,7 @@ cdef class Meta:
     cdef int error                      # errno of the latest StorageError
     cdef MetaSlot state
     cdef SlotExtension extension        # magic is 0 if absent
+    cdef Refusal refusal
     cdef readonly str recovery_reason   # why this run started as recovering, or None
     cdef bint read_only                 # set before `open`: do not repair a bad slot
     cdef uint64_t start                 # sequence of this run's first save; 0: not yet
@@ -73,15 +85,18 @@ cdef class Meta:
     cdef int open(self, const Io *io, bytes directory) except -1
     cdef int create(self, const Io *io, bytes directory, uint64_t cluster, uint64_t node,
                     uint64_t incarnation, bytes boot_id, bint mem_first) except -1
-    # The next three save both slots in the calling thread; no worker may be writing.
+    # The next five save both slots in the calling thread; no worker may be writing.
     # Call `begin` before sending any message. In a single-node cluster, the run needs no
     # unique `start`, so an unchanged state is not saved.
     cdef int begin(self, bytes boot_id, bint mem_first, bint single_node) except -1
     cdef int mark_recovering(self) except -1            # before corrupt data is overwritten
+    cdef int mark_outdated(self, uint64_t witness) except -1
+    cdef int set_rivals(self, list nodes) except -1
     cdef int end(self, uint64_t known) except -1        # clean shutdown: everything is synced
     # Return a malloced slot for `term` and `vote`. The caller frees it after writing both slots.
     cdef char *page(self, uint64_t term, uint64_t vote) except NULL
     cdef int save_now(self) except -1
+    cdef object outdated_error(self, uint64_t witness)
     cdef int close(self) except -1
 
     # private

@@ -53,6 +53,23 @@ cdef uint32_t extension_crc(const SlotExtension *b) noexcept nogil:
     return crc32c(&b.mount, sizeof(b.mount), 0)
 
 
+cdef uint32_t refusal_crc(const Refusal *refusal) noexcept nogil:
+    return crc32c(<const char *>refusal + sizeof(uint32_t), sizeof(Refusal) - sizeof(uint32_t), 0)
+
+
+cdef Refusal refusal_in(const char *page) noexcept nogil:
+    cdef Refusal refusal
+    memcpy(&refusal, page + REFUSAL_AT, sizeof(Refusal))
+    if refusal.crc != refusal_crc(&refusal):
+        memset(&refusal, 0, sizeof(Refusal))
+    return refusal
+
+
+cdef list rivals_in(const Refusal *refusal):
+    cdef int i
+    return [refusal.rivals[i] for i in range(MAX_MEMBERS) if refusal.rivals[i]]
+
+
 cdef class Meta:
     def __cinit__(self):
         self.fd = -1
@@ -94,6 +111,7 @@ cdef class Meta:
         if (self.extension.magic != EXTENSION_MAGIC
                 or self.extension.crc != extension_crc(&self.extension)):
             memset(&self.extension, 0, sizeof(SlotExtension))
+        self.refusal = refusal_in(pages + best * PAGE)
         if not self.read_only and (
                 faults[1 - best] or slots[1 - best].sequence != self.state.sequence):
             self.write(pages + best * PAGE, 1 - best)       # a save must start from two valid slots
@@ -187,6 +205,25 @@ cdef class Meta:
         self.state.recovering = 1
         return self.save_now()
 
+    cdef int mark_outdated(self, uint64_t witness) except -1:
+        self.refusal.witness = witness
+        return self.mark_recovering()           # which an earlier release understands too
+
+    cdef int set_rivals(self, list nodes) except -1:
+        cdef int i
+        for i in range(MAX_MEMBERS):
+            self.refusal.rivals[i] = nodes[i] if i < len(nodes) else 0
+        return self.save_now()
+
+    cdef object outdated_error(self, uint64_t witness):
+        return CorruptionError(
+            f"{fsdecode(self.path)} and the files next to it are an outdated copy: node {witness} "
+            "has seen a later state of this directory, so it may lack votes and acknowledged "
+            "writes, and will not start again; if this node is not running elsewhere, put its "
+            "latest directory back, or run `dengine rejoin`, or start it with an empty directory "
+            f"and `join = true` and run `dengine member replace {self.state.node}`; if a majority "
+            "is lost for good, see `dengine recover`")
+
     cdef int end(self, uint64_t known) except -1:
         cdef bint recovering = self.state.recovering
         if not self.state.dirty and known <= self.state.known:
@@ -211,6 +248,9 @@ cdef class Meta:
         memset(page, 0, PAGE)
         memcpy(page, &self.state, sizeof(MetaSlot))
         memcpy(page + EXTENSION_AT, &self.extension, sizeof(SlotExtension))
+        if self.refusal.is_restored or self.refusal.witness or self.refusal.rivals[0]:
+            self.refusal.crc = refusal_crc(&self.refusal)
+            memcpy(page + REFUSAL_AT, &self.refusal, sizeof(Refusal))
         slot_seal(page)
         return page
 

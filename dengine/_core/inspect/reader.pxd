@@ -6,6 +6,7 @@
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Io
+from dengine._core.raft.members cimport Members
 
 
 cdef class Reader:
@@ -24,6 +25,8 @@ cdef class Reader:
     cdef readonly uint64_t bad_payload  # index of the first record with an invalid payload, or 0
     cdef readonly uint64_t bad_payload_at   # its offset
     cdef readonly bint newer            # that payload has a newer format
+    cdef readonly uint64_t config       # index of the last configuration read, or 0
+    cdef Members members                # that configuration
 
     cdef int get(self, int fd, char *to, size_t n, uint64_t offset) except -1
     cdef int fill(self) except -1

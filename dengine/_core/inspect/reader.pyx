@@ -2,16 +2,18 @@
 from libc.stdlib cimport free, malloc
 from libc.string cimport memset, strerror
 
+from dengine._core.base cimport fields
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fields cimport NEWER_FORMAT, padded
 from dengine._core.base.interfaces cimport MAX_RECORD, PAGE as PAGE_BYTES, RECORD_HEADER, Position
 from dengine._core.base.kernel cimport kernel
-from dengine._core.disk.hard_state cimport EXTENSION_AT, MetaSlot, SlotExtension, slot_decode
+from dengine._core.disk.hard_state cimport (EXTENSION_AT, REFUSAL_AT, MetaSlot, Refusal,
+                                            refusal_in, rivals_in, slot_decode)
 from dengine._core.disk.jobs cimport SEGMENT_DATA as DATA_AT, MarkPage, mark_decode
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_RENEWAL, ENTRY_TICK,
                                         RECORD_END, RECORD_OK, Record, is_switch, record_check)
 from dengine._core.disk.segments cimport UNIT, SegmentHeader, header_decode
-from dengine._core.raft.members cimport Members, members_decode
+from dengine._core.raft.members cimport VOTER, VOTER_OLD, members_decode
 from dengine._core.snapshot.file cimport SnapshotReader
 from dengine._core.store.command cimport (BATCH, COMPACT, GRANT, LOCK, MACHINE_COMMAND, PUT, PUT_IF,
                                           REGISTER, REVOKE, TOKEN, TXN, UPGRADE, Command,
@@ -33,9 +35,9 @@ SEGMENT_DATA = DATA_AT
 SLOT_BYTES = sizeof(MetaSlot)
 HEADER_BYTES = sizeof(SegmentHeader)
 MARK_BYTES = sizeof(MarkPage)
-# Where the optional extension lies within a meta slot.
+# Where the optional extensions lie within a meta slot.
 EXTENSION_START = EXTENSION_AT
-EXTENSION_END = EXTENSION_AT + sizeof(SlotExtension)
+EXTENSION_END = REFUSAL_AT + sizeof(Refusal)
 # These names appear in the output of `dengine log`, so they must not change.
 KINDS = {1: "noop", 2: "command", 3: "config", 4: "tick", 5: "switch", 6: "renewal", 7: "switch",
          8: "switch", 9: "switch"}
@@ -82,6 +84,9 @@ cdef class Reader:
     def snapshot(self, bytes path not None, progress) -> dict:
         """Verify a whole snapshot and return its metadata. Raise StorageError or a subclass."""
         cdef SnapshotReader r = SnapshotReader()
+        cdef fields.Reader metadata             # see snapshot/metadata.pxd
+        cdef const char *payload
+        cdef uint32_t size
         cdef uint64_t at = 0
         r.open(self.io, path, None)
         try:
@@ -92,9 +97,21 @@ cdef class Reader:
             progress(r.size - at)
         finally:
             r.close()
+        fields.read_from(&metadata, <const char *>r.engine, len(r.engine))
+        self.config = fields.take_u64(&metadata)
+        size = fields.take_u32(&metadata)
+        payload = fields.take_bytes(&metadata, size)
+        if metadata.bad or members_decode(payload, size, &self.members):
+            self.config = 0
         return {"cluster": r.header.cluster, "index": r.header.index, "term": r.header.term,
                 "crc": r.header.last_crc, "revision": r.header.revision, "keys": r.header.keys,
                 "size": r.size}
+
+    def voters(self) -> set:
+        """Return the incarnations of the voters in the configuration `config`."""
+        cdef int i
+        return {self.members.incarnation[i] for i in range(self.members.count)
+                if self.members.flags[i] & (VOTER | VOTER_OLD)}
 
     def read(self, int fd, size_t n, uint64_t offset) -> bytes:
         """Return n bytes (at most 4 MiB), padded with zeros past the end of the file."""
@@ -161,7 +178,7 @@ cdef class Reader:
         self.index = index
         self.term = term
         self.crc = crc
-        self.padding = self.bad_payload = self.bad_payload_at = 0
+        self.padding = self.bad_payload = self.bad_payload_at = self.config = 0
         self.newer = False
 
     def follow(self, uint64_t until, uint64_t budget) -> bool:
@@ -226,6 +243,9 @@ cdef class Reader:
             self.bad_payload = r.index
             self.bad_payload_at = self.offset
             self.newer = bad == NEWER_FORMAT
+        if r.kind == ENTRY_CONFIG and not bad:
+            self.config = r.index
+            members_decode(at + RECORD_HEADER, r.length - RECORD_HEADER, &self.members)
         for i in range(r.length, padded(r.length)):
             if at[i] and not self.padding:
                 self.padding = self.offset
@@ -339,12 +359,15 @@ cdef list changes_of(Command *batch):
 def slot(bytes page not None) -> tuple:
     """Decode a `meta` slot as (status, fields). Status 0: valid, 1: damaged, 2: newer format."""
     cdef MetaSlot s
+    cdef Refusal refusal
     if len(page) != PAGE_BYTES:
         raise ValueError("expected exactly one page")
     fault = slot_decode(page, &s)
+    refusal = refusal_in(page)
     return fault, {"sequence": s.sequence, "cluster": s.cluster, "node": s.node,
                    "incarnation": s.incarnation, "term": s.term, "vote": s.vote,
-                   "dirty": s.dirty, "doubt": s.recovering, "known": s.known}
+                   "dirty": s.dirty, "doubt": s.recovering, "known": s.known,
+                   "witness": refusal.witness, "rivals": len(rivals_in(&refusal))}
 
 
 def header(bytes page not None) -> tuple:

@@ -127,12 +127,13 @@ cdef int require_empty(Driver driver, int slot) except -1:
             raise RequestError(f"node {core.members.id[slot]} is catching up with the leader; "
                                "leave it running, and see `dengine status` for its progress")
         raise RequestError(f"node {core.members.id[slot]} is running with its original directory; "
-                           "restart it with an empty one")
+                           "if you still want to replace it, restart it with an empty one")
     if not core.contacts[slot].up:
         raise UnavailableError(f"node {core.members.id[slot]} is not connected; start it, with an "
                                "empty directory if its own is lost, or remove it with `dengine "
                                "member remove`")
     if core.contacts[slot].last:
-        raise RequestError(f"the directory of node {core.members.id[slot]} is not empty; "
+        raise RequestError(f"the directory of node {core.members.id[slot]} is not empty; first "
+                           "check that its address does not lead to another cluster, then "
                            "restart it with an empty one")
     return 0

@@ -4,6 +4,15 @@ import asyncio
 
 from dengine._core.node.driver import Driver
 
+def rivals(driver: Driver) -> set[int]:
+    """Return the peers that were recorded as running another cluster."""
+
+def record_rivals(driver: Driver, nodes: set[int]) -> None:
+    """Replace those peers in `meta`. Call it before `start`."""
+
+def record_serving(driver: Driver) -> None:
+    """Forget those peers, and that the directory was restored. Call it before `start`."""
+
 def start(driver: Driver, event_fd: int) -> None:
     """Start the worker threads. They signal finished jobs on `event_fd`, unless it is -1."""
 

@@ -1,6 +1,7 @@
 """Starts, controls and closes an opened node."""
 from libc.stdint cimport uint64_t
 
+from dengine._core.disk.hard_state cimport rivals_in
 from dengine._core.disk.jobs cimport load_acquire
 from dengine._core.disk.worker cimport Worker
 from dengine._core.node.core cimport Core
@@ -16,6 +17,24 @@ cdef extern from "Python.h":
 
 cdef enum:
     WAIT_US = 100000            # how long to wait for a worker before checking again
+
+
+def rivals(Driver driver not None) -> set:
+    """Return the peers that were recorded as running another cluster."""
+    return set(rivals_in(&driver.core.meta.refusal))
+
+
+def record_rivals(Driver driver not None, set nodes not None):
+    """Replace those peers in `meta`. Call it before `start`."""
+    if nodes != rivals(driver):
+        driver.core.meta.set_rivals(sorted(nodes))
+
+
+def record_serving(Driver driver not None):
+    """Forget those peers, and that the directory was restored. Call it before `start`."""
+    if driver.core.meta.refusal.is_restored or rivals(driver):
+        driver.core.meta.refusal.is_restored = 0
+        driver.core.meta.set_rivals([])
 
 
 def start(Driver driver not None, int event_fd):

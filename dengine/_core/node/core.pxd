@@ -22,17 +22,25 @@ from dengine._core.store.state cimport ReplicatedState
 from dengine._core.store.watchers cimport Watchers
 from dengine._core.store.writes cimport Writes
 
+ctypedef struct Start:          # one run of a data directory; see Hello
+    uint64_t incarnation
+    uint64_t number
+    uint64_t nonce
+
 ctypedef struct Contact:        # a peer's connection state and handshake fields, by slot
     bint up
     uint64_t incarnation
     uint64_t last               # its last index at the handshake; 0: empty log
     uint64_t start              # identifies the run of its data directory; see Hello
     uint64_t nonce              # identifies its process
+    Start displaced             # the member's latest, if another directory has taken its slot
     uint64_t config             # index of the latest configuration that it claims to be in
     uint64_t max_version        # highest cluster version that it supports
+    bint knows_this_node        # see Membership.knows
     bint removal_sent           # it has been notified of its removal
     uint64_t number             # incremented for each main connection
     uint64_t bulk_number        # incremented for each bulk connection
+    uint64_t bulk_incarnation   # the bulk connection may lead to another directory
 
 
 cdef class Core:
@@ -56,6 +64,7 @@ cdef class Core:
     cdef Members members                    # from the log, or the bootstrap configuration
     cdef readonly bint single_node          # this node is the only member
     cdef Contact contacts[MAX_MEMBERS]
+    cdef uint64_t leader_incarnation        # whose append this node accepted last
     cdef list boxes                         # Outbox, by slot
     cdef list links                         # Link or None, by slot
     cdef list bulks                         # bulk connections for snapshots: Link or None, by slot
@@ -92,3 +101,8 @@ cdef class Core:
     # Return a more specific error message than the default for `status`, or "".
     cdef str error_detail(self, int status)
     cdef int slot_by_id(self, uint64_t node) noexcept           # -1: not found
+    # Return whether the slot's main connection leads to the leader that this node followed last.
+    # A node of another cluster can have the same id, and take the slot while the leader is away.
+    cdef bint is_leader_link(self, int slot) noexcept
+    # Return the latest start of this directory that the slot has seen, or zeros.
+    cdef Start latest_start(self, int slot, uint64_t incarnation) noexcept

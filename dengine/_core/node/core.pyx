@@ -108,6 +108,15 @@ cdef class Core:
     cdef int slot_by_id(self, uint64_t node) noexcept:
         return slot_in(&self.members, node)
 
+    cdef Start latest_start(self, int slot, uint64_t incarnation) noexcept:
+        cdef const Contact *peer = &self.contacts[slot]
+        if peer.incarnation == incarnation:
+            return Start(incarnation, peer.start, peer.nonce)
+        return peer.displaced if peer.displaced.incarnation == incarnation else Start(0, 0, 0)
+
+    cdef bint is_leader_link(self, int slot) noexcept:
+        return self.contacts[slot].up and self.contacts[slot].incarnation == self.leader_incarnation
+
 
 cdef inline void update(uint64_t *word, uint64_t value) noexcept:
     if word[0] != value:                        # a store would evict it from the readers' caches

@@ -100,6 +100,8 @@ cdef class Driver:
     cdef bint is_stalled(self, uint64_t now_us, uint64_t since_us) noexcept
     cdef int check_disk_space(self, uint64_t now_us) except -1
     cdef int stop(self, object error) except -1
+    # Stop because the node `witness` knows a later state of this directory, and refuse all starts.
+    cpdef int stop_outdated(self, uint64_t witness) except -1
     cdef int record_disk_failure(self) except -1
     cdef int retract(self) except -1
     cdef int check_role(self) except -1

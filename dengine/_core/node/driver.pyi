@@ -31,5 +31,7 @@ class Driver:
     def snapshots(self) -> Snapshots: ...
     @property
     def steps(self) -> int: ...
+    def stop_outdated(self, witness: int) -> int:
+        """Stop because that node knows a later state of this directory, and refuse all starts."""
     def run(self) -> int:
         """Run one step. Must be called from the thread that owns the core."""

@@ -24,7 +24,7 @@ from dengine._core.disk.worker cimport has_finished_job
 from dengine._core.node.queue cimport push
 from dengine._core.node.snapshots cimport live_bytes
 from dengine._core.raft.members cimport ConfigEntry, encode_members
-from dengine._core.raft.messages cimport LEADER
+from dengine._core.raft.messages cimport LEADER, MSG_TIMEOUT_NOW, MSG_VOTE
 from dengine._core.raft.progress cimport SNAPSHOT
 from dengine._core.raft.raft cimport Raft
 from dengine._core.raft.wire cimport FRAME_ENTRIES, Outbox
@@ -471,6 +471,18 @@ cdef class Driver:
             self.on_fatal(error)
         return 0
 
+    cpdef int stop_outdated(self, uint64_t witness) except -1:
+        cdef Core core = self.core
+        if core.failed is not None:
+            return 0
+        self.stop(core.meta.outdated_error(witness))
+        core.flusher.stop()                     # it may be saving the hard state
+        try:
+            core.meta.mark_outdated(witness)
+        except StorageError as error:
+            core.failed.__cause__ = error
+        return 0
+
     cdef int record_disk_failure(self) except -1:
         """Record a disk error, so that the next start knows that it may have lost data.
 
@@ -509,7 +521,6 @@ cdef class Driver:
         """Process one Ready: save, send and write. Return whether there is more to process."""
         cdef Core core = self.core
         cdef Raft raft = core.raft
-        cdef Message *m
         cdef size_t i
         cdef int slot
         cdef bint stuck = (unlikely(load_acquire(&core.log.sync_state.stuck) != 0)
@@ -525,11 +536,8 @@ cdef class Driver:
             self.requests.deliver_grant(&raft.grants[i])
         if raft.round_due or not core.single_node:
             raft.start_round(now_us)
-        for i in range(raft.out_count):
-            m = &raft.out[i]
-            slot = core.slot_by_id(m.peer)
-            if slot >= 0 and core.contacts[slot].up:
-                (<Outbox>core.boxes[slot]).message(m)
+        if raft.out_count:
+            queue_messages(self)
         raft.clear_ready()
         if raft.role == LEADER and not core.single_node:
             for slot in range(raft.config.count):
@@ -773,6 +781,22 @@ cdef class Driver:
                 break
         count_time(&self.applies, now - began)
         return state.applied < end
+
+
+cdef int queue_messages(Driver driver) except -1:
+    """Encode Raft's messages. Requests go only to members, and responses to any connected peer."""
+    cdef Core core = driver.core
+    cdef const Message *m
+    cdef size_t i
+    cdef int slot
+    for i in range(core.raft.out_count):
+        m = &core.raft.out[i]
+        slot = core.slot_by_id(m.peer)
+        if slot < 0 or not core.contacts[slot].up:
+            continue
+        if (m.kind != MSG_VOTE and m.kind != MSG_TIMEOUT_NOW) or driver.membership.counts(slot):
+            (<Outbox>core.boxes[slot]).message(m)
+    return 0
 
 
 cdef inline bint may_need_snapshot(Core core, uint64_t now_us) noexcept:

@@ -9,7 +9,7 @@ from dengine._core.raft.wire cimport Frame, FrameHeader, Hello
 # The handshake on `link` succeeded. Any previous link for the slot is already down.
 cdef int link_up(Driver driver, int slot, Link link, const Hello *hello) except -1
 cdef int link_down(Driver driver, int slot, Link link) except -1
-# Handle one validated frame. Return None, or an error text if the connection must be closed.
+# Handle a validated frame other than BYE. Return None, or why the connection must be closed.
 cdef object receive(Driver driver, int slot, const Frame *f)
 # Report progress on a frame that takes longer than a heartbeat interval to arrive. Heartbeats and
 # their responses are queued behind it, so the progress counts as contact instead.
@@ -20,9 +20,10 @@ cdef bint is_removed(Driver driver, int slot, const Hello *h) noexcept
 cdef bint is_outdated(Driver driver, int slot, const Hello *h) noexcept
 cdef bint is_too_old(Driver driver, const Hello *h) noexcept
 cdef bint is_duplicate(Driver driver, int slot, const Hello *h) noexcept
-# Handle a BYE frame and return the reason to log. `slot` is -1 for an unknown peer. Stops this node
-# if a member reports that it was removed or that its data directory is outdated.
-cdef str on_bye(Driver driver, int slot, const Frame *f)
+# Handle a BYE frame and return the reason to log. `node` and `incarnation` are those of the frame's
+# connection, or 0 if it has not told them. Stops this node if its directory is reported as
+# outdated, or if a peer that it knows reports its removal.
+cdef str on_bye(Driver driver, uint64_t node, uint64_t incarnation, const Frame *f)
 # Like link_up and link_down, for the bulk connection.
-cdef int bulk_up(Driver driver, int slot, Link link) except -1
+cdef int bulk_up(Driver driver, int slot, Link link, const Hello *hello) except -1
 cdef int bulk_down(Driver driver, int slot, Link link) except -1

@@ -3,8 +3,6 @@
 Invalid input is filtered out before Raft sees it: records that break the CRC chain, votes and
 acknowledgements from an incarnation that is not in the configuration, and malformed commands.
 """
-from os import fsdecode
-
 from cpython.ref cimport PyObject
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy
@@ -16,7 +14,7 @@ from dengine._core.base.invariant cimport invariant
 from dengine._core.disk.log cimport SMALL, space_for
 from dengine._core.disk.record cimport ENTRY_CONFIG, Record, record_check
 from dengine._core.node.cluster_version cimport WAITING, version_in
-from dengine._core.node.core cimport Core
+from dengine._core.node.core cimport Contact, Core, Start
 from dengine._core.node.queue cimport oldest
 from dengine._core.node.reads cimport TICKET_BITS
 from dengine._core.node.requests cimport RETRY_DELAY_US, has_piled_up, is_delete
@@ -25,12 +23,12 @@ from dengine._core.raft.messages cimport DIVERGED, LEADER, REJECTED, RUNS, TERM_
 from dengine._core.raft.progress cimport SNAPSHOT
 from dengine._core.raft.quorum cimport Config, config_from, quorum_has, slot_bit
 from dengine._core.raft.raft cimport NO_CUT
-from dengine._core.raft.wire cimport (DISK_FULL, FRAME_APPEND, FRAME_BYE, FRAME_DURABLE,
+from dengine._core.raft.wire cimport (DISK_FULL, FRAME_APPEND, FRAME_DURABLE,
                                       FRAME_FETCH, FRAME_FORWARD, FRAME_GRANTED, FRAME_HEARD,
                                       FRAME_HELD, FRAME_HELLO, FRAME_NAMED, FRAME_OFFER,
                                       FRAME_PIECE, FRAME_PING, FRAME_READ, FRAME_REFUSED,
                                       FRAME_RENEW, FRAME_RISE, FRAME_TIMEOUT_NOW, FRAME_VOTE,
-                                      LEASE_READ, OUTDATED, PROTOCOL, RECEIVING, REMOVED,
+                                      KNOWN, LEASE_READ, OUTDATED, PROTOCOL, RECEIVING, REMOVED,
                                       TABLE_FULL, Outbox, PieceFields, append_decode,
                                       message_decode, piece_decode)
 from dengine._core.snapshot.transfer cimport Offer
@@ -40,7 +38,7 @@ from dengine._core.store.sessions cimport PENDING
 from dengine._core.store.versions cimport (LARGE_COMMANDS_VERSION, LEADER_ADMITS_KEYS_VERSION,
                                            MAX_VERSION)
 
-from dengine.errors import CorruptionError, InvariantError, RemovedError
+from dengine.errors import InvariantError, RemovedError
 
 
 # ------------------------------------------------------------------------------------ connections
@@ -65,7 +63,7 @@ cdef int slot_for(Driver driver, const Hello *h) except -2:
     cdef int slot = driver.core.slot_by_id(h.node)
     if h.node == driver.core.meta.state.node:
         return -1
-    return slot if slot >= 0 else driver.membership.admit(h.node, h.incarnation, h.config)
+    return slot if slot >= 0 else driver.membership.admit(h.node, h.config)
 
 
 cdef bint is_removed(Driver driver, int slot, const Hello *h) noexcept:
@@ -81,10 +79,9 @@ cdef bint is_outdated(Driver driver, int slot, const Hello *h) noexcept:
 
     That is the case if this node has already seen a later start of the same directory.
     """
-    cdef Core core = driver.core
-    cdef uint64_t start = core.contacts[slot].start
-    return core.contacts[slot].incarnation == h.incarnation and (
-        h.start < start or (h.start == start and h.nonce != core.contacts[slot].nonce))
+    cdef Start latest = driver.core.latest_start(slot, h.incarnation)
+    return latest.incarnation == h.incarnation and (
+        h.start < latest.number or (h.start == latest.number and h.nonce != latest.nonce))
 
 
 cdef bint is_too_old(Driver driver, const Hello *h) noexcept:
@@ -93,50 +90,50 @@ cdef bint is_too_old(Driver driver, const Hello *h) noexcept:
 
 
 cdef bint is_duplicate(Driver driver, int slot, const Hello *h) noexcept:
-    """Return whether a member with the sender's id is connected from a different directory."""
-    cdef Core core = driver.core
-    cdef uint64_t expected = core.members.incarnation[slot]
-    return (core.contacts[slot].up and expected == core.contacts[slot].incarnation != h.incarnation
-            and expected != 0)
+    """Return whether the member with the sender's id is connected, and is another process.
+
+    A copy of its directory can have a later start, which would make the member itself look
+    outdated. A member that has restarted gets in once its old connection is dropped.
+    """
+    cdef const Contact *member = &driver.core.contacts[slot]
+    cdef uint64_t expected = driver.core.members.incarnation[slot]
+    return member.up and member.incarnation == expected != 0 and (
+        h.incarnation != expected or h.start > member.start)
 
 
-cdef str on_bye(Driver driver, int slot, const Frame *f):
+cdef str on_bye(Driver driver, uint64_t node, uint64_t incarnation, const Frame *f):
     cdef uint64_t config = 0
     cdef size_t at = 0
+    if f.flags & OUTDATED and node:             # it has seen this very directory
+        driver.stop_outdated(node)
     if f.flags & REMOVED:
         at = sizeof(config)
         if f.size < at:
             return "truncated BYE frame"
         memcpy(&config, f.body, at)
-    if slot >= 0:
-        check_bye(driver, slot, f, config)
+        if not driver.membership.knows(incarnation):
+            return ("the peer reported that this node is not a member, but may belong to another "
+                    "cluster; check the addresses of both, and `dengine member list`")
+        stop_if_removed(driver, config)
     return f"the peer reported: {f.body[at:f.size].decode('utf-8', 'replace') or 'removed'}"
 
 
-cdef int check_bye(Driver driver, int slot, const Frame *f, uint64_t config) except -1:
-    """Stop this node if a member reports that it is outdated or was removed.
-
-    Only members are trusted with this. A report based on a configuration older than the one that
-    added this node comes from a lagging member, and is ignored.
-    """
-    cdef Core core = driver.core
-    if f.flags & OUTDATED:
-        driver.stop(CorruptionError(
-            f"{fsdecode(core.meta.path)} and the files next to it are an outdated copy: node "
-            f"{core.members.id[slot]} knows of a later start; this node's vote is lost, but "
-            "acknowledged writes are safe; restore the latest directory, or move the `meta` file "
-            "away and run `dengine rejoin`"))
-    if f.flags & REMOVED and 0 < driver.membership.own_config < config:
+cdef int stop_if_removed(Driver driver, uint64_t config) except -1:
+    """A report that is older than this node's own configuration comes from a lagging member."""
+    if 0 < driver.membership.own_config < config:
         driver.stop(RemovedError(
-            f"node {core.meta.state.node} was removed from the cluster or replaced; its directory "
-            "is no longer needed and can be deleted; to bring the node back, start it with an "
-            "empty directory and run `dengine member add`"))
+            f"node {driver.core.meta.state.node} was removed from the cluster or replaced; its "
+            "directory is no longer needed and can be deleted; to bring the node back, start it "
+            "with an empty directory and `join = true`, and run `dengine member add`, or "
+            "`dengine member replace` if it is still listed"))
     return 0
 
 
 cdef int link_up(Driver driver, int slot, Link link, const Hello *h) except -1:
     cdef Core core = driver.core
     cdef uint64_t now = core.io.now_us(core.io.ctx)
+    if driver.membership.counts(slot):
+        core.contacts[slot].displaced = core.latest_start(slot, core.contacts[slot].incarnation)
     core.links[slot] = link
     (<Outbox>core.boxes[slot]).clear()
     core.contacts[slot].up = True
@@ -146,6 +143,7 @@ cdef int link_up(Driver driver, int slot, Link link, const Hello *h) except -1:
     core.contacts[slot].nonce = h.nonce
     core.contacts[slot].config = h.config
     core.contacts[slot].max_version = h.max_version
+    core.contacts[slot].knows_this_node = False
     core.contacts[slot].removal_sent = False
     core.contacts[slot].number += 1
     driver.membership.send_named(slot)          # it may have changed since the handshake
@@ -179,9 +177,8 @@ cdef int bootstrap(Driver driver, uint64_t now) except -1:
             core.members.flags[core.slot_by_id(core.meta.state.node)] & VOTER):
         return 0
     for i in range(core.members.count):
-        if core.members.id[i] != core.meta.state.node:
-            invariant(core.members.flags[i] == 0 or core.contacts[i].last == 0,
-                      "a cluster is formed only from empty directories")
+        if core.members.flags[i] and core.members.id[i] != core.meta.state.node:
+            invariant(core.contacts[i].last == 0, "a cluster is formed only from empty directories")
             core.members.incarnation[i] = core.contacts[i].incarnation
     config_from(&config, &core.members)
     core.raft.adopt(&config, 0, now)
@@ -220,22 +217,20 @@ cdef object receive(Driver driver, int slot, const Frame *f):
         elif f.kind == FRAME_FORWARD:
             fault = on_forward(driver, slot, f, now)
         elif f.kind == FRAME_REFUSED:
-            fault = on_refused(driver, f, now)
+            fault = on_refused(driver, slot, f, now)
         elif f.kind == FRAME_READ:
             fault = on_read(driver, slot, f, now)
         elif f.kind == FRAME_RENEW:
             fault = on_renew(driver, slot, f)
         elif f.kind == FRAME_GRANTED:
-            fault = on_granted(driver, f, now)
+            fault = on_granted(driver, slot, f, now)
         elif f.kind == FRAME_HELLO:
             fault = "unexpected second handshake"
-        elif f.kind == FRAME_BYE:
-            fault = on_bye(driver, slot, f)
         elif f.kind == FRAME_NAMED:
             fault = on_named(driver, slot, f)
-        elif f.kind == FRAME_RISE:
+        elif f.kind == FRAME_RISE and serves(driver, slot):
             driver.requests.cluster_version.on_request(slot, f, now)
-        elif f.kind == FRAME_HELD:
+        elif f.kind == FRAME_HELD and core.is_leader_link(slot):
             fault = driver.requests.cluster_version.on_refusal(f)
             if fault is None and version_in(f) > core.state.cluster_version:
                 driver.requests.refuse_version(version_in(f), NOT_UPGRADED)
@@ -256,10 +251,17 @@ cdef object receive(Driver driver, int slot, const Frame *f):
     return fault
 
 
+cdef inline bint serves(Driver driver, int slot) noexcept:
+    return driver.core.raft.role == LEADER and driver.membership.counts(slot)
+
+
 cdef int receiving(Driver driver, int slot, const FrameHeader *h) except -1:
     cdef Core core = driver.core
     cdef Outbox box = <Outbox>core.boxes[slot]
-    if core.failed is not None or h.term != core.raft.term or not driver.membership.counts(slot):
+    if core.failed is not None or h.term != core.raft.term:
+        return 0
+    if not (driver.membership.accepts_from(slot) if h.kind == FRAME_APPEND
+            else driver.membership.counts(slot)):
         return 0
     core.raft.in_contact(slot, core.io.now_us(core.io.ctx))
     if h.kind != FRAME_APPEND:
@@ -319,6 +321,7 @@ cdef object on_append(Driver driver, int slot, const Frame *f, uint64_t now):
             and core.log.crc_at(m.index) != prev_crc):
         m.flags |= DIVERGED
     if m.term >= core.raft.term:
+        core.leader_incarnation = core.contacts[slot].incarnation
         drop_if_full(driver, &m, size, now)
     core.raft.step(&m, now)
     append_accepted(driver, records, &m)
@@ -419,7 +422,7 @@ cdef object on_forward(Driver driver, int slot, const Frame *f, uint64_t now):
     cdef Command c
     cdef uint32_t n, _, size
     cdef const char *command
-    cdef bint accepts = (core.raft.role == LEADER and not core.raft.begin
+    cdef bint accepts = (serves(driver, slot) and not core.raft.begin
                          and not core.raft.transfer_target and not has_piled_up(core)
                          and (core.raft.commit < core.raft.noop or core.raft.accepts_writes(now)
                               or hears_quorum(driver, slot, f, now)))
@@ -524,7 +527,7 @@ cdef int refuse(Outbox box, int flags, uint64_t term, list sequences) except -1:
     return box.end()
 
 
-cdef object on_refused(Driver driver, const Frame *f, uint64_t now):
+cdef object on_refused(Driver driver, int slot, const Frame *f, uint64_t now):
     """Handle writes that the leader did not propose.
 
     They are retried, unless the leader has no room and no earlier leader can have proposed them.
@@ -536,15 +539,17 @@ cdef object on_refused(Driver driver, const Frame *f, uint64_t now):
     cdef int status = KEYS_FULL if f.flags & TABLE_FULL else driver.requests.refusal()
     read_from(&r, f.body, f.size)
     n = take_u32(&r)
+    if r.bad or <size_t>(r.end - r.at) != n * sizeof(uint64_t):
+        return "malformed REFUSED frame"
+    if not driver.core.is_leader_link(slot):    # the writes go to the current leader again
+        return None
     for _ in range(n):
-        if r.bad:
-            break
         waiter = driver.core.writes.refused(take_u64(&r), f.flags & (DISK_FULL | TABLE_FULL))
         if waiter != NULL:
             driver.core.results.add(waiter, status, 0)
         if waiter == NULL or status != KEYS_FULL:       # a full table must not delay other requests
             driver.requests.retry_at_us = now + RETRY_DELAY_US
-    return "malformed REFUSED frame" if r.bad or r.at != r.end else None
+    return None
 
 
 cdef object on_read(Driver driver, int slot, const Frame *f, uint64_t now):
@@ -555,14 +560,13 @@ cdef object on_read(Driver driver, int slot, const Frame *f, uint64_t now):
     ticket = take_u64(&r)
     if r.bad or r.at != r.end or ticket >> TICKET_BITS:
         return "malformed READ frame"
-    if core.raft.role == LEADER:
+    if serves(driver, slot):
         core.raft.read(driver.requests.ticket(slot, ticket), f.flags & LEASE_READ, now)
         return None
     return reject(driver, slot, ticket)
 
 
 cdef object on_renew(Driver driver, int slot, const Frame *f):
-    cdef Core core = driver.core
     cdef Reader r
     cdef uint64_t ticket
     cdef size_t n
@@ -571,7 +575,7 @@ cdef object on_renew(Driver driver, int slot, const Frame *f):
     n = r.end - r.at
     if r.bad or n == 0 or n % sizeof(uint64_t) or ticket >> TICKET_BITS:
         return "malformed RENEW frame"
-    if core.raft.role == LEADER and driver.requests.renew(
+    if serves(driver, slot) and driver.requests.renew(
             driver.requests.ticket(slot, ticket), <const char *>r.at, n // sizeof(uint64_t)):
         return None
     return reject(driver, slot, ticket)
@@ -587,7 +591,7 @@ cdef object reject(Driver driver, int slot, uint64_t ticket):
     return None
 
 
-cdef object on_granted(Driver driver, const Frame *f, uint64_t now):
+cdef object on_granted(Driver driver, int slot, const Frame *f, uint64_t now):
     cdef Reader r
     cdef uint64_t ticket, index
     read_from(&r, f.body, f.size)
@@ -595,6 +599,8 @@ cdef object on_granted(Driver driver, const Frame *f, uint64_t now):
     index = take_u64(&r)
     if r.bad or r.at != r.end:
         return "malformed GRANTED frame"
+    if not driver.core.is_leader_link(slot):
+        return None
     if f.flags & REJECTED:
         driver.core.reads.refused(ticket)
         driver.requests.retry_at_us = now + RETRY_DELAY_US
@@ -611,12 +617,20 @@ cdef object on_named(Driver driver, int slot, const Frame *f):
     if r.bad or r.at != r.end:
         return "malformed NAMED frame"
     driver.core.contacts[slot].config = config
+    driver.core.contacts[slot].knows_this_node = f.flags & KNOWN
+    if (driver.core.raft.role == LEADER and driver.membership.awaits_binding(slot)
+            and not driver.membership.may_bind(slot)):
+        driver.core.warnings.append(
+            f"node {driver.core.members.id[slot]} cannot join, because it has data that this "
+            "cluster cannot identify; first check its address in `dengine member list`; only if "
+            "that is right, restart the node with an empty directory")
     return None
 
 
 # -------------------------------------------------------------------------------------- snapshots
-cdef int bulk_up(Driver driver, int slot, Link link) except -1:
+cdef int bulk_up(Driver driver, int slot, Link link, const Hello *h) except -1:
     cdef Core core = driver.core
+    core.contacts[slot].bulk_incarnation = h.incarnation
     core.bulks[slot] = link
     (<Outbox>core.bulk_boxes[slot]).clear()
     core.contacts[slot].bulk_number += 1
@@ -644,7 +658,7 @@ cdef object on_offer(Driver driver, int slot, const Frame *f, uint64_t now):
         return "malformed OFFER frame"
     if (f.term != core.raft.term or core.raft.leader != core.members.id[slot]
             or core.raft.version != core.raft.saved     # save the term before its snapshot
-            or not driver.membership.accepts_from(slot)
+            or not (driver.membership.accepts_from(slot) and core.is_leader_link(slot))
             or offer.index <= core.raft.commit):
         return None
     if core.transfer.on_offer(&offer, core.raft.commit, now):
@@ -659,6 +673,8 @@ cdef object on_fetch(Driver driver, int slot, const Frame *f, uint64_t now):
     cdef PieceFields p
     if piece_decode(f, &p) or p.size:
         return "malformed FETCH frame"
+    if core.contacts[slot].bulk_incarnation != core.members.incarnation[slot]:
+        return None
     if core.raft.peers[slot].state != SNAPSHOT:     # a stale request
         driver.snapshots.queue_piece(slot, core.contacts[slot].bulk_number, p.index, p.header_crc,
                                      p.offset, b"", 0)
@@ -671,4 +687,6 @@ cdef object on_piece(Driver driver, int slot, const Frame *f):
     cdef PieceFields p
     if piece_decode(f, &p):
         return "malformed PIECE frame"
+    if driver.core.contacts[slot].bulk_incarnation != driver.core.leader_incarnation:
+        return None
     return driver.core.transfer.on_piece(p.index, p.header_crc, p.offset, p.bytes, p.size)

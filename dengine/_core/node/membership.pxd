@@ -29,19 +29,26 @@ cdef class Membership:
     cdef int adopt(self, ConfigEntry config) except -1
     cdef ConfigEntry newest(self)           # the latest known configuration
     cdef int cut_configs(self, uint64_t to) except -1           # the log was truncated to `to`
-    # Return whether the peer's votes and acknowledgements count: its incarnation must be the one
-    # in the configuration.
+    # Return whether this directory is in one of this node's configurations. Cluster ids and node
+    # ids cannot tell: all clusters with the same name and initial members share them.
+    cdef bint knows(self, uint64_t incarnation) except -1
+    # Return whether the peer has the incarnation that a configuration gave its slot. Only such a
+    # peer is sent Raft's requests, is served by a leader, and has its responses counted.
     cdef bint counts(self, int slot) noexcept
     # Return whether to process the peer's requests. It may be in a configuration not yet seen here.
     cdef bint accepts_from(self, int slot) noexcept
-    # Send `own_config` to the peer if it is connected.
+    # Return whether the slot is that of a learner which has no directory yet, and has a connection.
+    cdef bint awaits_binding(self, int slot) noexcept
+    # Return whether the peer's directory is empty or holds this cluster's data.
+    cdef bint may_bind(self, int slot) noexcept
+    # Send `own_config` to the peer if it is connected, and whether this node knows it.
     cdef int send_named(self, int slot) except -1
     # Forget the peer's connection without closing it.
     cdef int unlink(self, int slot) except -1
     cdef int unlink_bulk(self, int slot) except -1
     cdef int disconnect(self, int slot) except -1       # forget and close both connections
     # Allocate a slot for a non-member that reports a newer configuration. Return -1 if refused.
-    cdef int admit(self, uint64_t node, uint64_t incarnation, uint64_t config) except? -1
+    cdef int admit(self, uint64_t node, uint64_t config) except? -1
     # Disconnect peers that do not support the cluster version. They get the reason on reconnect.
     cdef int disconnect_outdated(self) except -1
     cdef int announce_links(self, uint64_t now_us) except -1

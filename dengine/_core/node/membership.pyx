@@ -9,13 +9,14 @@ from libc.string cimport memset
 from dengine._core.base.interfaces cimport Link
 from dengine._core.base.invariant cimport invariant
 from dengine._core.disk.record cimport ENTRY_CONFIG
+from dengine._core.node.core cimport Contact
 from dengine._core.raft.members cimport (LEARNER, OTHER_SELF, PROMOTING, VOTER, allocate_slot,
-                                         assign_slots, encode_members, fill_member, is_changing,
-                                         is_joint, is_sole_voter, leave_joint, local_id, make_voter,
-                                         members_decode, slot_in)
+                                         assign_slots, encode_members, fill_member, index_of,
+                                         is_changing, is_joint, is_sole_voter, leave_joint,
+                                         local_id, make_voter, members_decode, slot_in)
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.quorum cimport Config, config_from
-from dengine._core.raft.wire cimport FRAME_BYE, FRAME_NAMED, REMOVED, Outbox
+from dengine._core.raft.wire cimport FRAME_BYE, FRAME_NAMED, KNOWN, REMOVED, Outbox
 
 from dengine.errors import ConfigError, InvariantError
 
@@ -32,11 +33,24 @@ cdef bint same_voters(const Members *a, const Members *b) noexcept:
     return True
 
 
+cdef bint has_incarnation(const Members *m, uint64_t incarnation) noexcept:
+    return incarnation != 0 and index_of(m.incarnation, m.count, incarnation) >= 0
+
+
 @cython.final
 cdef class Membership:
     def __cinit__(self, Core core not None):
         self.core = core
         self.configs = []
+
+    cdef bint knows(self, uint64_t incarnation) except -1:
+        cdef ConfigEntry config
+        cdef Members m
+        for config in self.configs:
+            if (members_decode(config.payload, len(config.payload), &m) == 0
+                    and has_incarnation(&m, incarnation)):
+                return True
+        return has_incarnation(&self.core.members, incarnation)     # also during the bootstrap
 
     cdef bint counts(self, int slot) noexcept:
         cdef Core core = self.core
@@ -92,7 +106,8 @@ cdef class Membership:
         cdef Outbox box = <Outbox>core.boxes[slot]
         if not core.contacts[slot].up:
             return 0
-        box.begin(FRAME_NAMED, 0, core.raft.term)
+        flags = KNOWN if self.knows(core.contacts[slot].incarnation) else 0
+        box.begin(FRAME_NAMED, flags, core.raft.term)
         box.put_u64(self.own_config)
         return box.end()
 
@@ -141,15 +156,16 @@ cdef class Membership:
         return 0
 
     # ---------------------------------------------------------------------------------- non-members
-    cdef int admit(self, uint64_t node, uint64_t incarnation, uint64_t config) except? -1:
+    cdef int admit(self, uint64_t node, uint64_t config) except? -1:
         """The leader may be a member not yet known here, or one whose removal is uncommitted.
-        Such a peer gets a slot so that its messages are processed, but is in no quorum."""
+        Such a peer gets a slot so that its requests are answered. It does not count, because it
+        may as well belong to another cluster."""
         cdef Core core = self.core
         cdef int slot
         if config == 0 or config <= core.raft.config_index <= core.raft.commit or (
                 core.members.count == MAX_MEMBERS and slot_in(&core.members, 0) < 0):
             return -1
-        slot = allocate_slot(&core.members, node, incarnation)
+        slot = allocate_slot(&core.members, node, 0)
         self.on_members_changed(0, core.raft.config_index)
         return slot
 
@@ -267,7 +283,7 @@ cdef class Membership:
             leave_joint(&m)
             return self.change(&m)
         for i in range(m.count):
-            if m.flags[i] & LEARNER and m.incarnation[i] == 0 and core.contacts[i].up:
+            if self.awaits_binding(i) and self.may_bind(i):
                 m.incarnation[i] = core.contacts[i].incarnation
                 return self.change(&m)
             if m.flags[i] & PROMOTING and m.incarnation[i] and self.has_caught_up(i, now_us):
@@ -275,6 +291,15 @@ cdef class Membership:
                 make_voter(&m, i)
                 return self.change(&m)
         return 0
+
+    cdef bint awaits_binding(self, int slot) noexcept:
+        cdef Core core = self.core
+        return (core.members.flags[slot] & LEARNER and core.members.incarnation[slot] == 0
+                and core.contacts[slot].up)
+
+    cdef bint may_bind(self, int slot) noexcept:
+        cdef const Contact *peer = &self.core.contacts[slot]
+        return peer.last == peer.config == 0 or peer.knows_this_node
 
     cdef bint has_caught_up(self, int slot, uint64_t now_us) noexcept:
         """Return whether the learner's last catch-up round took less than an election timeout."""

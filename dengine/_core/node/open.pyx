@@ -65,6 +65,8 @@ cdef Driver open_with(const Io *io, bytes directory, bint has_meta, list names, 
     core.log = Log()
     try:
         open_meta(core.meta, io, directory, has_meta, names + snapshots, setup)
+        if core.meta.refusal.witness:
+            raise core.meta.outdated_error(core.meta.refusal.witness)
         open_log(driver, directory, names, snapshots, setup)
     except BaseException:                       # leave no files open on failure
         core.log.close()
@@ -187,8 +189,9 @@ cdef int identify(Driver driver, RecoveredLog found, bytes directory, object set
         kind = " (single-node)" if core.single_node else ""
         raise FormatError(
             f"{fsdecode(directory)} belongs to another cluster{kind}; "
-            "check cluster.name and the ids in cluster.initial_cluster, which must list only this "
-            "node for a single-node cluster; after a restore, other nodes need join = true")
+            "if the cluster was restored or grown from one node, all its nodes need join = true; "
+            "otherwise check cluster.name and the ids in cluster.initial_cluster, which must list "
+            "only this node for a single-node cluster")
     if found.fault is not None:
         handle_lost_entries(driver, found, setup)
     if not driver.membership.configs and setup.repair:

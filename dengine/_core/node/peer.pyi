@@ -26,6 +26,8 @@ class Peer(asyncio.Protocol):
     def node(self) -> int:
         """The peer's id, or 0 if unknown before the handshake."""
     @property
+    def transport(self) -> asyncio.BaseTransport: ...
+    @property
     def dialled(self) -> bool: ...
     @property
     def bulk(self) -> bool:
@@ -35,7 +37,7 @@ class Peer(asyncio.Protocol):
         """Whether the handshake succeeded and the connection is in use."""
     @property
     def was_up(self) -> bool:
-        """Whether the handshake ever succeeded."""
+        """Whether the handshake succeeded, and the peer did not deny the membership."""
     @property
     def opened_us(self) -> int: ...
     def abort(self) -> None:
@@ -52,5 +54,5 @@ class Peer(asyncio.Protocol):
 def encode_discovery(node: int, to: int) -> bytes:
     """Return the handshake with which an empty node requests the cluster id from node `to`."""
 
-def decode_discovery(data: bytes) -> int | None:
-    """Return the cluster id in a response, or None if incomplete. Raise ValueError if invalid."""
+def decode_hello(data: bytes) -> dict[str, int] | None:
+    """Return the fields of a handshake, or None if incomplete. Raise ValueError if invalid."""

@@ -19,6 +19,7 @@ import socket
 
 cdef enum:
     KEEP = 64 << 10             # largest receive buffer that is kept between frames
+    CLONE_TIMEOUTS = 3          # election timeouts; no data of a dead process arrives that late
 
 FAULTS = {
     FRAME_LENGTH: "invalid frame length: not a dengine peer",
@@ -157,7 +158,10 @@ cdef class Peer(Link):
                 break
             if fault != FRAME_OK:
                 why = FAULTS[fault] if self.up else describe_non_peer(p[at:min(n, at + 8)], fault)
-            elif (self.up and f.kind != FRAME_PING and f.kind != FRAME_BYE
+            elif f.kind == FRAME_BYE:
+                why = inbound.on_bye(self.driver, self.node, self.incarnation, &f)
+                self.was_up &= not f.flags & REMOVED
+            elif (self.up and f.kind != FRAME_PING
                   and self.bulk != (f.kind == FRAME_FETCH or f.kind == FRAME_PIECE)):
                 why = f"frame of kind {f.kind} on the wrong connection"
             elif self.up:
@@ -185,8 +189,6 @@ cdef class Peer(Link):
         """Verify the peer's handshake. Return None, or an error text if it must be refused."""
         cdef Hello h
         cdef int slot
-        if f.kind == FRAME_BYE:
-            return inbound.on_bye(self.driver, self.slot, f)
         if f.kind != FRAME_HELLO or hello_decode(f, &h):
             return "no handshake: not a dengine peer"
         if h.protocol != PROTOCOL:
@@ -205,7 +207,10 @@ cdef class Peer(Link):
                     "node_id, or an address in initial_cluster points a node at itself")
         slot = inbound.slot_for(self.driver, &h)
         if inbound.is_removed(self.driver, slot, &h):
-            self.refuse(f"node {h.node} is no longer a member of this cluster", REMOVED)
+            if not self.dialled:                # it obeys only a node that it knows
+                self.send_hello(h.node)
+            self.refuse(f"node {h.node} is no longer a member of this cluster, or never was one",
+                        REMOVED)
             return None
         if slot < 0:
             return (f"node id {h.node} is not a member of this cluster; run `dengine member add`, "
@@ -224,10 +229,11 @@ cdef class Peer(Link):
                 why := self.authenticate(self.transport, h.node)) is not None:
             return why
         if inbound.is_duplicate(self.driver, slot, &h):
-            return (f"node {h.node} is already connected, so two processes have the same node_id; "
-                    "stop the extra one")
+            self.refuse_duplicate(slot, &h)
+            return None
         self.slot = slot
         self.node = h.node
+        self.incarnation = h.incarnation
         self.bulk = h.bulk
         if inbound.is_outdated(self.driver, slot, &h):
             self.refuse(f"node {h.node} runs on an outdated copy of its directory, so its vote is "
@@ -239,10 +245,26 @@ cdef class Peer(Link):
         self.was_up = True
         self.on_up(self, slot)
         if self.bulk:
-            inbound.bulk_up(self.driver, slot, self)
+            inbound.bulk_up(self.driver, slot, self, &h)
         else:
             inbound.link_up(self.driver, slot, self, &h)
         return None
+
+    cdef int refuse_duplicate(self, int slot, const Hello *h) except -1:
+        """A clone must also stop, or it would take over when the member's connection breaks."""
+        cdef bint is_clone = (h.incarnation == self.core.contacts[slot].incarnation
+                              and (<Peer?>self.core.links[slot]).runs_beside(h.nonce))
+        return self.refuse(
+            f"node {h.node} is already connected; unless it has just restarted, two processes "
+            "have the same node_id: check whether an address leads to another cluster, or stop "
+            "the extra one", OUTDATED if is_clone else 0)
+
+    cdef bint runs_beside(self, uint64_t nonce) noexcept:
+        """Return whether this peer has kept sending long after that process first appeared."""
+        if nonce != self.duplicate_nonce:
+            self.duplicate_nonce = nonce
+            self.duplicate_us = self.core.io.now_us(self.core.io.ctx)
+        return self.received_us > self.duplicate_us + CLONE_TIMEOUTS * self.core.raft.opt.timeout_us
 
     cdef int notify_down(self) except -1:
         if self.up:
@@ -349,8 +371,8 @@ def encode_discovery(uint64_t node, uint64_t to):
     return PyBytes_FromStringAndSize(box.data, box.size)
 
 
-def decode_discovery(bytes data not None):
-    """Return the cluster id in a response, or None if incomplete. Raise ValueError if invalid."""
+def decode_hello(bytes data not None):
+    """Return the fields of a handshake, or None if incomplete. Raise ValueError if invalid."""
     cdef Frame f
     cdef Hello h
     cdef size_t used
@@ -359,4 +381,4 @@ def decode_discovery(bytes data not None):
         return None
     if fault != FRAME_OK or f.kind != FRAME_HELLO or hello_decode(&f, &h):
         raise ValueError("not a dengine peer")
-    return h.cluster
+    return h

@@ -418,7 +418,7 @@ cdef class Requests:
         cdef int slot = -1
         if core.raft.leader and core.raft.role != LEADER and now_us >= self.retry_at_us:
             slot = slot_of(&core.raft.config, core.raft.leader)
-        return slot if slot >= 0 and core.contacts[slot].up else -1
+        return slot if slot >= 0 and core.is_leader_link(slot) else -1
 
     cdef int propose_backlog(self, uint64_t now_us) except -1:
         """Send pending writes to the current leader, starting with those sent to an earlier one."""

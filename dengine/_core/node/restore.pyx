@@ -122,6 +122,7 @@ cdef dict create_single_node(object files, object setup, ReplicatedState old, Sn
     writer.tables = [(TOKENS, state.tokens.encode())]
     while writer.step():
         pass
+    meta.refusal.is_restored = 1
     meta.state.term = h.term
     meta.state.known = h.index                  # so that a lost snapshot is detected
     meta.create(io, directory, setup.cluster, setup.node, setup.incarnation, setup.boot_id, False)
@@ -188,6 +189,9 @@ cdef RecoveredLog read(Driver driver, object files, object setup):
                      core.warnings)
     identify(driver, found, directory, setup)
     core.warnings += found.warnings
+    if core.meta.refusal.witness:
+        core.warnings.append(f"node {core.meta.refusal.witness} has reported this directory as an "
+                             "outdated copy; prefer that of another node")
     return found
 
 
@@ -202,7 +206,7 @@ cdef list voters_of(bytes payload):
 def rejoin(directory, setup, uint64_t term, uint64_t start) -> None:
     """Write a new `meta` file for a recovering node that has voted for itself in `term`.
 
-    `start` is the latest start that a peer knows of. The old file is kept as `meta.lost`.
+    `start` is the latest save that any node knows of. The old file is kept as `meta.lost`.
     """
     recreate_meta(kernel_at(directory), fsencode(directory.path), setup, term, start)
 

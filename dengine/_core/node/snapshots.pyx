@@ -319,6 +319,8 @@ cdef class Snapshots:
         cdef Outbox box
         if slot < 0 or core.bulks[slot] is None:
             return 0
+        if core.contacts[slot].bulk_incarnation != core.leader_incarnation:
+            return 0
         box = <Outbox>core.bulk_boxes[slot]
         box.begin(FRAME_FETCH, 0, core.raft.term)
         box.put_u64(core.transfer.offer.index)

@@ -53,3 +53,6 @@ def members(driver: Driver) -> list[MemberStatus]:
 
 def is_settled(driver: Driver) -> bool:
     """Return whether the active configuration is committed and not joint."""
+
+def identity(driver: Driver) -> dict[str, int]:
+    """Return what this node tells its peers of its directory, and whether it has ever served."""

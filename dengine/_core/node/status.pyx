@@ -64,8 +64,10 @@ def report(Driver driver not None) -> dict:
             {"id": node, "why": describe_blocker(why)}
             for node, why in driver.requests.cluster_version.blockers(MAX_VERSION)],
         "lease_ms": (until - now) // 1000 if core.raft.role == LEADER and until > now else 0,
-        "starts": {core.members.id[i]: core.contacts[i].start for i in range(core.members.count)
-                   if core.members.id[i] and core.contacts[i].start},
+        "starts": starts(core),
+        "incarnations": {core.members.id[i]: f"{core.members.incarnation[i]:016x}"
+                         for i in range(core.members.count)
+                         if is_listed(&core.members, i) and core.members.incarnation[i]},
         "connected": [core.members.id[i] for i in range(core.members.count) if core.contacts[i].up],
         "snapshot_transfers": snapshot_transfers(driver),
         "counters": counters(driver),
@@ -186,7 +188,7 @@ def leader_process(Driver driver not None):
     cdef int slot = core.slot_by_id(core.raft.leader) if core.raft.leader else -1
     if core.raft.role == LEADER:
         return f"{core.writes.nonce:016x}"
-    return f"{core.contacts[slot].nonce:016x}" if slot >= 0 and core.contacts[slot].up else None
+    return f"{core.contacts[slot].nonce:016x}" if slot >= 0 and core.is_leader_link(slot) else None
 
 
 def is_replica(Driver driver not None) -> bool:
@@ -282,8 +284,7 @@ def addresses(Driver driver not None) -> list:
     """Return (id, address) for every member."""
     cdef Core core = driver.core
     return [(core.members.id[i], core.members.address[i][:core.members.address_size[i]])
-            for i in range(core.members.count)
-            if core.members.flags[i] and core.members.id[i] != OTHER_SELF]
+            for i in range(core.members.count) if is_listed(&core.members, i)]
 
 
 def members(Driver driver not None) -> list:
@@ -294,7 +295,7 @@ def members(Driver driver not None) -> list:
     cdef int i
     cdef list out = []
     for i in range(m.count):
-        if m.flags[i] == 0:
+        if not is_listed(m, i):
             continue
         own = m.id[i] == core.meta.state.node
         # Without a configuration, this node cannot tell one directory of a peer from another.
@@ -305,6 +306,28 @@ def members(Driver driver not None) -> list:
             "connected": own or (core.contacts[i].up and is_known),
             "match": core.raft.durable if own else core.raft.peers[i].match if is_leader else None})
     return sorted(out, key=lambda row: row["id"])
+
+
+cdef bint is_listed(const Members *m, int slot) noexcept:
+    """Return whether the slot has a member, other than the one that this node is replacing."""
+    return m.flags[slot] != 0 and m.id[slot] != OTHER_SELF
+
+
+cdef dict starts(Core core):
+    """Return the latest known start of each peer, preferably of the member's own directory."""
+    cdef int i
+    return {core.members.id[i]: (core.latest_start(i, core.members.incarnation[i]).number
+                                 or core.contacts[i].start)
+            for i in range(core.members.count) if core.members.id[i] and core.contacts[i].start}
+
+
+def identity(Driver driver not None) -> dict:
+    """Return what this node tells its peers of its directory, and whether it has ever served."""
+    cdef Core core = driver.core
+    return {"cluster": core.meta.state.cluster, "incarnation": core.meta.state.incarnation,
+            "config": driver.membership.own_config,
+            # A restore by 0.7 sets no flag. A sole member votes for itself before it serves.
+            "has_served": core.meta.state.vote != 0 and not core.meta.refusal.is_restored}
 
 
 cdef str role_of(int flags):

@@ -976,11 +976,15 @@ cdef class Raft:
         """Raise because the leader's log conflicts with a locally committed entry.
 
         A learner can see this legitimately: if all voters lose the entry, they elect the best of
-        their own logs without consulting learners.
+        their own logs without consulting learners. A voter sees it after an old copy has voted.
         """
         if self.is_committed_voter():
-            raise InvariantError(f"the leader would overwrite committed entry {index}, which has "
-                                 f"term {self.terms.at(index)} here")
+            raise CorruptionError(
+                f"the leader would overwrite committed entry {index}, probably because another "
+                "member was started from an old copy of its directory; this node has stopped, and "
+                "may be the only one with some acknowledged writes; save them with `dengine "
+                "recover DIR NEW` and `dengine export --dir NEW`, then restart it with an empty "
+                "directory and `join = true`, and run `dengine member replace`")
         raise CorruptionError(
             f"the voters have lost committed entry {index}, which this learner still has (all of "
             "them may have lost power in MemFirst mode); the learner has stopped and its data is "

@@ -27,7 +27,7 @@
 #    FETCH     snapshot piece request: u64 index, u32 header crc, u64 offset
 #    PIECE     snapshot piece: u64 index, u32 header crc, u64 offset, data (empty: file is gone)
 #    TIMEOUT_NOW  u64 last index, u64 last term. The leader gave up its lease: campaign now.
-#    NAMED     u64 updated value of the configuration index in HELLO
+#    NAMED     u64 updated value of the configuration index in HELLO             flags KNOWN
 #    RENEW     u64 ticket, then u64 lease ids. The response is GRANTED.
 #    RISE      request to raise the cluster version to `flags` (0 means 2)
 #    HELD      RISE refused (same `flags`): u32 count, then u64 node, u8 reason for each blocker
@@ -80,6 +80,7 @@ cdef enum:
     BULK = 1                    # flag of FRAME_HELLO
     OUTDATED = 1                # flag of FRAME_BYE: the recipient runs on a stale copy of its data
     REMOVED = 2                 # flag of FRAME_BYE: the recipient is no longer a member
+    KNOWN = 1                   # flag of FRAME_NAMED: the sender knows the recipient; from 0.8
 
 cdef packed struct FrameHeader:
     uint32_t length

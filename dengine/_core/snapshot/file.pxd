@@ -144,7 +144,7 @@ cdef class SnapshotReader:
     # kernel after every frame.
     cdef bytes unpacked
     cdef SnapshotHeader header
-    cdef bytes engine                       # complete after the last step of a load
+    cdef bytes engine                       # after the last step; only a load keeps all chunks
     cdef Idempotency idempotency            # likewise
     cdef Leases leases                      # likewise
     cdef list states                        # chunks in file order

@@ -396,7 +396,7 @@ cdef class SnapshotReader:
                     PyBytes_FromStringAndSize(raw, f.raw))
         else:
             self.engine_bytes += f.raw
-            if self.into is not None:
+            if self.into is not None or not self.parts:     # the first has the configuration
                 self.parts.append(PyBytes_FromStringAndSize(raw, f.raw))
         self.at += sizeof(f) + f.stored
         return True
@@ -543,7 +543,7 @@ cdef class SnapshotReader:
             if self.bulk_load is not None:
                 self.bulk_load.finish()
             self.into.revision = self.header.revision
-            self.engine = b"".join(self.parts)
+        self.engine = b"".join(self.parts)
         return 0
 
     # ------------------------------------------------------------------------------------ errors
