@@ -39,6 +39,9 @@ ZEROS = bytes(PAGE)
 SEGMENT_NAME = re.compile(r"[0-9a-f]{16}\.seg")
 SNAPSHOT_NAME = re.compile(r"[0-9a-f]{16}\.snap")
 RESTORE = "keep a copy of the directory and restore it from a backup"
+REPLACE = (
+    "start the node with an empty directory and `join = true`, and run `dengine member replace`"
+)
 RECREATE_META = (
     "recreate it with `dengine repair` (single-node cluster) or `dengine rejoin` "
     "(member of a larger cluster)"
@@ -150,6 +153,7 @@ class Findings:
         self.base = Anchor(0, 0, 0)  # the newest valid snapshot's last entry
         self.newest = 0  # index of the newest snapshot, valid or not
         self.damaged: list[tuple[str, str]] = []  # (file, problem) of damaged snapshots
+        self.configs: dict[int, set[int]] = {}  # the incarnations of the voters, by index
 
     @property
     def verdict(self) -> Severity:
@@ -166,6 +170,11 @@ class Findings:
         index: int | None = None,
     ) -> None:
         self.findings.append(Finding(severity, file, offset, index, means, do))
+
+    def note_config(self) -> None:
+        """Keep the last configuration of the file that was just read."""
+        if self.reader.config:
+            self.configs[self.reader.config] = self.reader.voters()
 
     def report_other_file(self, name: str) -> None:
         if re.fullmatch(r"[0-9a-f]{16}\.seg\.new", name):
@@ -220,6 +229,7 @@ class Findings:
                 if not has_base:
                     self.base = Anchor(fields["index"], fields["term"], fields["crc"])
                     has_base = True
+                    self.note_config()
         for name in names:
             if re.fullmatch(r"[0-9a-f]{16}\.snap\.(new|part)", name):
                 self.report(Severity.FINE, f"snapshot/{name}", "an incomplete snapshot")
@@ -299,6 +309,13 @@ class Findings:
             return
         self.meta = best
         self.describe_meta(best, size, pages)
+        if best["witness"]:
+            means = f"node {best['witness']} has reported this directory as an outdated copy"
+            do = f"put the latest directory back, run `dengine rejoin`, or {REPLACE}"
+            self.report(Severity.CORRUPT, "meta", means, do)
+        if best["rivals"]:
+            means = "restored while another cluster ran; the node waits until its peers are empty"
+            self.report(Severity.FINE, "meta", means, "start the node, and see its log")
 
     def describe_meta(self, best: dict[str, int], size: int, pages: list[bytes]) -> None:
         for number, (fault, fields) in enumerate(self.slots):

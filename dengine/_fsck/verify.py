@@ -31,6 +31,7 @@ from dengine._fsck.findings import (
     KIND,
     NEWER,
     OK,
+    REPLACE,
     RESTORE,
     SEGMENT_NAME,
     UPGRADE,
@@ -62,7 +63,7 @@ RESCUE = (
     "tool that zero-fills unreadable blocks (ddrescue), then start from the copy or run "
     "`dengine repair` on it"
 )
-REPORT_BUG = f"report this as a bug; {RESTORE}"
+FETCH = "start the node, which fetches the missing entries from the leader"
 BUDGET = 16 << 20  # bytes between progress updates
 MAX_INDEX = (1 << 64) - 1
 EPOCH_MAX = 1 << 48  # the highest segment epoch that recovery accepts
@@ -102,6 +103,7 @@ class Verification(Findings):
         self.is_fully_verified = True  # no anchor was accepted unchecked
         self.gone = False  # a listed file disappeared before it was read
         self.reaches_watermark = False  # the chain reaches the newest watermark
+        self.has_loss = False  # the loss of synced entries has been reported
         self.suspects: list[Suspect] = []
         self.ended: Segment | None = None  # the segment scanned last
         self.positions: dict[int, Position] = {}  # by index
@@ -110,6 +112,22 @@ class Verification(Findings):
     @property
     def live(self) -> list[Segment]:
         return [s for s in self.segments if s.state == "live"]
+
+    @property
+    def is_sole_voter(self) -> bool:
+        """Whether the last intact configuration lets the node elect itself."""
+        return bool(self.configs) and self.configs[max(self.configs)] == {self.incarnation}
+
+    @property
+    def has_other_voters(self) -> bool:
+        if self.configs or self.mark["epoch"]:
+            return bool(self.mark.get("shared") or (self.configs and not self.is_sole_voter))
+        return self.cluster != self.incarnation  # since 0.4, a single node has one ID for both
+
+    @property
+    def remedy(self) -> str:
+        """What to do about lost data. On a member, a restore would create a second cluster."""
+        return REPLACE if self.has_other_voters else RESTORE
 
     # ----------------------------------------------------------------------------- verification
     def verify(self, has_meta: bool, names: list[str], snapshots: list[str]) -> Verification:
@@ -397,7 +415,7 @@ class Verification(Findings):
                 f"{what}, and there is no evidence that it was ever synced; will be "
                 "removed at startup",
                 "no action needed if the machine lost power or the "
-                f"node was killed; otherwise {RESTORE}",
+                f"node was killed; otherwise {self.remedy}",
                 offset=0,
             )
         elif s.stray_at >= 0 or s.size < SEGMENT_DATA:
@@ -406,7 +424,7 @@ class Verification(Findings):
                 Severity.REPAIRABLE,
                 s.name,
                 f"its header is blank {what}; will be removed at startup",
-                f"no action needed if the machine lost power; otherwise {RESTORE}",
+                f"no action needed if the machine lost power; otherwise {self.remedy}",
                 offset=0,
             )
 
@@ -435,6 +453,8 @@ class Verification(Findings):
             if s.first > at + 1:
                 s.state = "dead"
         self.positions = {i: position for i, position in self.positions.items() if i <= at}
+        kept = max(at, self.base.entry)
+        self.configs = {i: voters for i, voters in self.configs.items() if i <= kept}
         self.last, self.term, self.crc = anchor
         self.positions[at] = Position(anchor.term, anchor.crc, SEGMENT_DATA)
 
@@ -455,6 +475,8 @@ class Verification(Findings):
         s.end = r.offset
         s.why = r.fault
         self.ended = s
+        if self.is_fully_verified:
+            self.note_config()
         if r.padding:
             self.report(Severity.FINE, s.name, "unused padding is not zero", offset=r.padding)
         if r.bad_payload:
@@ -470,7 +492,7 @@ class Verification(Findings):
             report(Severity.UNREADABLE, s.name, "its payload has a newer format", UPGRADE)
         else:
             means = "its checksum is valid, but its payload cannot be decoded"
-            report(Severity.CORRUPT, s.name, means, REPORT_BUG)
+            report(Severity.CORRUPT, s.name, means, f"report this as a bug; {self.remedy}")
 
     def verify_end(self, s: Segment) -> bool:
         """Check the segment's end against the newest watermark. Return False to stop verifying."""
@@ -501,7 +523,7 @@ class Verification(Findings):
                 Severity.CORRUPT,
                 s.name,
                 "the newest sync watermark does not match the record at its position",
-                REPORT_BUG,
+                f"report this as a bug; {self.remedy}",
                 offset=self.mark["offset"],
                 index=self.mark["index"],
             )
@@ -558,29 +580,33 @@ class Verification(Findings):
                     f"only term {self.meta['term']}: this node's vote is lost",
                     "put the newer `meta` back",
                 )
-        if self.meta and self.verdict < Severity.CORRUPT and self.last < self.meta["known"]:
-            self.report(
-                Severity.CORRUPT,
+        if not self.meta or self.has_loss or self.verdict >= Severity.CORRUPT:
+            return
+        if self.last < self.meta["known"]:
+            self.report_loss(
                 "log",
                 f"ends at entry {self.last}, but entry "
                 f"{self.meta['known']} was on this disk when the hard state was saved: a "
                 "segment is missing or truncated",
-                RESTORE,
             )
-        if (
-            self.meta
-            and self.meta["term"]
-            and not live
-            and not self.base.entry
-            and (self.verdict < Severity.CORRUPT)
-        ):
+        elif self.meta["term"] and not live and not self.base.entry:
             self.report(
                 Severity.REPAIRABLE,
                 "log",
                 "is empty although the node reached term "
                 f"{self.meta['term']}; the node will start with an empty log",
-                f"if this node ever acknowledged a write, {RESTORE}",
+                f"if this node ever acknowledged a write, {self.remedy}",
             )
+
+    def report_loss(
+        self, file: str, means: str, offset: int | None = None, index: int | None = None
+    ) -> None:
+        """Report synced entries that no file has any more."""
+        self.has_loss = True
+        if self.has_other_voters and not self.is_sole_voter:
+            self.report(Severity.REPAIRABLE, file, means, FETCH, offset=offset, index=index)
+        else:
+            self.report(Severity.CORRUPT, file, means, self.remedy, offset=offset, index=index)
 
     def report_damage(self) -> None:
         """Report damaged segments and snapshots. Each is repairable if the other covers it."""
@@ -591,15 +617,13 @@ class Verification(Findings):
         )
         for file, means, offset, index in self.suspects:
             if lost:
-                self.report(Severity.CORRUPT, file, means, RESTORE, offset=offset, index=index)
+                self.report_loss(file, means, offset=offset, index=index)
             else:
                 covered = f"{means}; a snapshot covers all of them"
                 self.report(Severity.REPAIRABLE, file, covered, offset=offset, index=index)
         for file, means in self.damaged:
             if self.last < self.newest:
-                self.report(
-                    Severity.CORRUPT, file, f"{means}, and the log lacks its entries", RESTORE
-                )
+                self.report_loss(file, f"{means}, and the log lacks its entries")
             else:
                 self.report(
                     Severity.REPAIRABLE, file, f"{means}; the node will skip it and replay the log"
@@ -679,7 +703,7 @@ class Verification(Findings):
                 f"a torn tail: it {FAULTS[s.why]} and is not "
                 f"known to be synced; everything after entry {s.last} will be discarded "
                 "at startup",
-                f"no action needed if the node was killed or lost power; otherwise {RESTORE}",
+                f"no action needed if the node was killed or lost power; otherwise {self.remedy}",
                 offset=s.end,
                 index=s.last + 1,
             )

@@ -30,7 +30,7 @@ def check(directory: str, as_json: bool) -> None:
     \b
     Exit status:
       0  the directory is intact
-      1  the node will truncate or repair the reported items at startup
+      1  the node will truncate, repair or fetch the reported items at startup
       2  corrupt: the node will not start (or invalid usage, with empty stdout)
       3  the directory is unreadable or has a newer format
     """

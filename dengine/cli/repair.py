@@ -54,6 +54,8 @@ def repair(directory: str, yes: bool) -> None:
     if found.verdict < Severity.CORRUPT:
         click.echo(f"{directory} needs no repair; the node can start")
         return
+    if found.meta and found.meta["witness"]:
+        raise errors.CorruptionError(f"{directory} is an outdated copy; see the findings above")
     with writable(directory) as opened:
         setup = setup_of(configuration.single(directory), from_directory=True)
         setup.repair = True
