@@ -26,7 +26,7 @@ INCLUDED = re.compile(
     | _system/(__init__ | backend | clock | fork_hooks | readiness | stdio | threads | tls_errors
                | unix)
     | cli/(__init__ | admin | arguments | attach | credentials | output | progress
-           | exporting | importing
+           | clusters | exporting | importing
            | kv | lease | listing | member | snapshot | status | token | transfer | watch)
     )\.py)""",
     re.VERBOSE,

@@ -34,9 +34,10 @@ from dengine._system.dirlock import sync_directory
 from dengine._system.files import Files
 from dengine._system.paths import user_path
 from dengine._system.unix import address_of
-from dengine.cli.admin import open_response, refuse_password, urls_of
+from dengine.cli.admin import open_response, refuse_password
 from dengine.cli.arguments import DENIED, SECONDS, is_denied
 from dengine.cli.attach import attached, directory_option, load_if_closed
+from dengine.cli.clusters import in_one_cluster
 from dengine.cli.directory import signals_raise, writable
 from dengine.cli.output import discard_output, print_error
 from dengine.cli.paths import require_data_directory
@@ -282,7 +283,7 @@ def chunks_of(source: str, timeout: float) -> Iterator[bytes]:
 
 def download(source: str, timeout: float) -> Iterator[bytes]:
     """Make one of the nodes take a snapshot, then yield the file in chunks."""
-    url, index = take_snapshot(urls_of(source), timeout)
+    url, index = take_snapshot(in_one_cluster(source, timeout), timeout)
     with open_response(f"{url}/admin/snapshot", timeout) as response:
         left = size = int(response.headers.get("Content-Length", 0))
         with Bar("backup", size) as bar:

@@ -17,6 +17,7 @@ from rich.table import Column, Table
 from dengine import errors
 from dengine.cli.admin import changing, health_options, open_response
 from dengine.cli.arguments import Group
+from dengine.cli.clusters import in_one_cluster
 from dengine.cli.output import console
 from dengine.cli.transfer import leader
 
@@ -46,7 +47,8 @@ def member() -> None:
 @health_options(30.0, "Time to wait for the leader's response.")
 def list_members(health: str, timeout: float, *, as_json: bool) -> None:
     """List the members, as seen by the leader."""
-    rows = members(health, timeout)
+    urls = in_one_cluster(health, timeout)
+    rows = members(urls, timeout)
     if as_json:
         click.echo(json.dumps(rows))
         return
@@ -79,9 +81,10 @@ def add(node: int, address: str, health: str, timeout: float, *, promote: bool) 
     HOST:PORT is the Raft address of node ID. Start the node before or after this command, with an
     empty data directory and `join = true` under [cluster].
     """
-    change("add", health, timeout, id=node, address=address, promote=int(promote))
+    urls = in_one_cluster(health, timeout)
+    change("add", urls, timeout, id=node, address=address, promote=int(promote))
     if promote:
-        wait_for_voter(node, health, timeout)
+        wait_for_voter(node, urls, timeout)
 
 
 @member.command()
@@ -92,8 +95,9 @@ def promote(node: int, health: str, timeout: float) -> None:
 
     Waits until node ID has caught up and has been promoted.
     """
-    change("promote", health, timeout, id=node)
-    wait_for_voter(node, health, timeout)
+    urls = in_one_cluster(health, timeout)
+    change("promote", urls, timeout, id=node)
+    wait_for_voter(node, urls, timeout)
 
 
 @member.command()
@@ -104,7 +108,8 @@ def remove(node: int, health: str, timeout: float) -> None:
 
     Node ID is notified and shuts down.
     """
-    change("remove", health, timeout, id=node)
+    urls = in_one_cluster(health, timeout)
+    change("remove", urls, timeout, id=node)
     click.echo(f"node {node} is removed")
 
 
@@ -118,21 +123,22 @@ def replace(node: int, health: str, timeout: float) -> None:
     longer accepts its old directory afterwards. If the node is already catching up, the command
     only waits for it.
     """
+    urls = in_one_cluster(health, timeout)
     try:
-        change("replace", health, timeout, id=node)
+        change("replace", urls, timeout, id=node)
     except errors.RequestError:
-        rows = members(health, timeout)
+        rows = members(urls, timeout)
         if not any(row["id"] == node and row["connected"] and row["promoting"] for row in rows):
             raise
-    wait_for_voter(node, health, timeout)
+    wait_for_voter(node, urls, timeout)
 
 
-def change(what: str, health: str, timeout: float, **fields: object) -> None:
+def change(what: str, urls: list[str], timeout: float, **fields: object) -> None:
     """Send a change to the leader, retrying during an election or another membership change."""
     until = time.monotonic() + timeout
     while True:
         try:
-            url = f"{leader(health, timeout)}/admin/member/{what}?{urlencode(fields)}"
+            url = f"{leader(urls, timeout)}/admin/member/{what}?{urlencode(fields)}"
             with changing("member"), open_response(url, timeout, "POST") as response:
                 response.read()
             return
@@ -144,20 +150,20 @@ def change(what: str, health: str, timeout: float, **fields: object) -> None:
             time.sleep(RETRY_S)
 
 
-def members(health: str, timeout: float) -> list[MemberStatus]:
+def members(urls: list[str], timeout: float) -> list[MemberStatus]:
     """Return the leader's member list."""
-    with open_response(f"{leader(health, timeout)}/admin/members", timeout) as response:
+    with open_response(f"{leader(urls, timeout)}/admin/members", timeout) as response:
         return list(json.load(response))
 
 
 @changing("member")
-def wait_for_voter(node: int, health: str, timeout: float) -> None:
+def wait_for_voter(node: int, urls: list[str], timeout: float) -> None:
     """Wait until the node is a voter, or is a learner that is not going to be promoted."""
     until = time.monotonic() + timeout
     while time.monotonic() < until:
         found = None
         with contextlib.suppress(errors.UnavailableError):
-            found = next((row for row in members(health, timeout) if row["id"] == node), None)
+            found = next((row for row in members(urls, timeout) if row["id"] == node), None)
         if found and (found["role"] == "voter" or not found["promoting"]):
             role = "voter" if found["role"] == "voter" else "learner"
             click.echo(f"node {node} is a {role}")
@@ -166,5 +172,5 @@ def wait_for_voter(node: int, health: str, timeout: float) -> None:
     raise errors.OutcomeUnknownError(
         f"node {node} has not caught up within {timeout:g} s; the change was accepted and the node "
         "will be promoted when it catches up, so do not retry; check `dengine status` and the "
-        "node's log"
+        "logs of the node and the leader"
     )

@@ -26,6 +26,7 @@ class Status(Watched, total=False):
 
     node_id: int
     cluster_id: str
+    incarnations: dict[str, str]
     role: str
     term: int
     leader: int

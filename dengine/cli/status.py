@@ -26,6 +26,7 @@ from dengine.cli import admin
 from dengine.cli.admin import failure_reason
 from dengine.cli.arguments import Seconds
 from dengine.cli.attach import attached, directory_option
+from dengine.cli.clusters import by_cluster
 from dengine.cli.output import console
 from dengine.client._urls import split_endpoints
 
@@ -39,6 +40,7 @@ WATCHED = ("node", "role", "term", "lease", "commit", "lag", "per s", "waits", "
 # The field behind each abbreviated column heading.
 LONG = {"lease": "lease_ms", "per s": "entries/s", "waits": "waiting"}
 DOWN = "down: "  # begins the health of a node that did not respond; the reason follows
+REPLACED_ID = 2**64 - 1  # before 0.8, a node lists the member that it replaces under this ID
 EVENTS = 10  # number of recent events shown, across all nodes
 
 
@@ -230,13 +232,11 @@ def advice(nodes: list[Report]) -> Iterator[str]:
             "no node responded; pass their health ports with --health or $DENGINE_HEALTH (an "
             "Engine has one only if health_port= is set)"
         )
-    if len({node.get("cluster_id") for node in up} - {None}) > 1:
-        yield "these nodes belong to different clusters: " + ", ".join(
-            f"{node['url']} is in {node.get('cluster_id')}" for node in up
-        )
+    yield from splits(up)
     formed = [node for node in up if node.get("formed")]
     clusters = {node.get("cluster_id") for node in formed} - {None}
     members = {each["id"]: each for node in formed for each in node.get("members", ())}
+    members.pop(REPLACED_ID, None)
     for node in up:
         if node.get("formed") is not False:
             continue
@@ -266,6 +266,25 @@ def advice(nodes: list[Report]) -> Iterator[str]:
         yield (
             f"not queried: node {', '.join(map(str, others))}; list all health ports, separated "
             "by commas, in --health or $DENGINE_HEALTH"
+        )
+
+
+def splits(up: list[Report]) -> Iterator[str]:
+    """Yield a line if the nodes form several clusters, and one if several of them lead."""
+    nodes = {node["url"]: node for node in up}
+    if len(clusters := by_cluster(nodes)) > 1:
+        yield "these nodes belong to different clusters: " + "; ".join(
+            f"{' and '.join(urls)} (ID {nodes[urls[0]]['cluster_id']})" for urls in clusters
+        )
+    leaders = {  # two addresses may lead to one node
+        (node["node"], node["term"], str(node.get("incarnations"))): f"{name(node)} at {url}"
+        for url, node in nodes.items()
+        if node.get("role") == "leader"
+    }
+    if len(leaders) > 1:
+        yield (
+            f"there are {len(leaders)} leaders: {', '.join(leaders.values())}; if that lasts, they "
+            "serve different data; check the addresses, and keep clients away from all but one"
         )
 
 

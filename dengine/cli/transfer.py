@@ -7,7 +7,8 @@ import json
 import click
 
 from dengine import errors
-from dengine.cli.admin import health_options, open_response, urls_of
+from dengine.cli.admin import health_options, open_response
+from dengine.cli.clusters import in_one_cluster
 
 PROBE_S = 2.0  # timeout for reading one node's role; a healthy node responds immediately
 
@@ -26,15 +27,16 @@ def transfer(to: int | None, health: str, timeout: float) -> None:
     Use this before stopping the leader's machine, for example. Writes pause for a few milliseconds.
     Exits with status 3 if the transfer fails; the current leader then remains, and no data is lost.
     """
-    url = f"{leader(health, timeout)}/admin/transfer{f'?to={to}' if to else ''}"
+    urls = in_one_cluster(health, timeout)
+    url = f"{leader(urls, timeout)}/admin/transfer{f'?to={to}' if to else ''}"
     with open_response(url, timeout, "POST") as response:
         click.echo(f"node {json.load(response)['leader']} is now the leader")
 
 
-def leader(health: str, timeout: float) -> str:
+def leader(urls: list[str], timeout: float) -> str:
     """Return the URL of the leader's health port. Raise UnavailableError if none is found."""
     seen: list[str] = []
-    for url in urls_of(health):
+    for url in urls:
         try:
             with open_response(f"{url}/health", min(timeout, PROBE_S)) as response:
                 state = json.load(response)

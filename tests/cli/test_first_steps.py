@@ -78,7 +78,7 @@ def test_etcdctl_style_options_and_wrong_ports(tmp_path: Path) -> None:
 
 def test_status_detects_nodes_of_different_clusters() -> None:
     nodes = [{"url": url, "node": 1, "term": 1, "formed": True, "cluster_id": url} for url in "ab"]
-    assert [*advice(nodes)] == ["these nodes belong to different clusters: a is in a, b is in b"]
+    assert [*advice(nodes)] == ["these nodes belong to different clusters: a (ID a); b (ID b)"]
     assert not [*advice(nodes[:1])]
 
 

@@ -38,10 +38,8 @@ class Life:
         self.changes = 0
 
     @property
-    def health(self) -> str:
-        return ",".join(
-            f"http://127.0.0.1:{n.health}" for n in self.cluster.nodes.values() if n.alive
-        )
+    def health(self) -> list[str]:
+        return [f"http://127.0.0.1:{n.health}" for n in self.cluster.nodes.values() if n.alive]
 
     def change(self, what: str, node: int, **more: object) -> None:
         change(what, self.health, WITHIN_S, id=node, **more)

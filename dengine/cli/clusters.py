@@ -1,0 +1,81 @@
+"""Tells which nodes of a list belong together, since one address may lead to another cluster."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from dengine import errors
+from dengine.cli.admin import open_response, urls_of
+from dengine.cli.output import print_error
+
+if TYPE_CHECKING:
+    from dengine.cli.responses import Status
+
+IDENTIFY_S = 1.0  # a healthy node responds at once
+
+
+def in_one_cluster(health: str, timeout: float) -> list[str]:
+    """Return the URLs of a list, without those in another cluster than most of its nodes."""
+    urls = urls_of(health)
+    if len(urls) < 2:
+        return urls
+    with ThreadPoolExecutor(len(urls)) as pool:
+        nodes = dict(pool.map(lambda url: (url, status_at(url, min(timeout, IDENTIFY_S))), urls))
+    clusters = by_cluster({url: node for url, node in nodes.items() if node.get("formed")})
+    silent = sum(not node for node in nodes.values())
+
+    def size(cluster: list[str]) -> tuple[int, int]:
+        """In a tie, the silent addresses count for a cluster that lacks members."""
+        return len(cluster), min(silent, len(nodes[cluster[0]].get("unreached", ())))
+
+    clusters.sort(key=size, reverse=True)
+    others = [url for cluster in clusters[1:] for url in cluster]
+    if others:
+        print_error(
+            f"warning: these addresses belong to different clusters; using that of "
+            f"{', '.join(clusters[0])}, and not {', '.join(others)}"
+        )
+    return [url for url in urls if url not in others]
+
+
+def by_cluster(nodes: Mapping[str, Status]) -> list[list[str]]:
+    """Group the URLs of the nodes that tell their cluster."""
+    groups: list[list[str]] = []
+    for url in (url for url, node in nodes.items() if "cluster_id" in node):
+        for group in groups:
+            if all(may_be_peers(nodes[url], nodes[other]) for other in group):
+                group.append(url)
+                break
+        else:
+            groups.append([url])
+    return groups
+
+
+def may_be_peers(first: Status, second: Status) -> bool:
+    """Clusters with the same name and node IDs have one cluster ID, but no directory in common."""
+    if first["cluster_id"] != second["cluster_id"]:
+        return False
+    ours, theirs = directories_of(first), directories_of(second)
+    return not (ours and theirs and ours.isdisjoint(theirs))
+
+
+def directories_of(node: Status) -> set[str]:
+    """Return the incarnations of its members, unless it is still joining or is older than 0.8."""
+    incarnations = node.get("incarnations", {})
+    is_member = node.get("formed") and str(node.get("node_id")) in incarnations
+    return set(incarnations.values()) if is_member else set()
+
+
+def status_at(url: str, timeout: float) -> Status:
+    """Return a node's status if it names the cluster. With access control, /health does not."""
+    with suppress(errors.Error):
+        for path in ("/health", "/admin/status"):
+            with open_response(url + path, timeout) as response:
+                node: Status = json.load(response)
+            if isinstance(node, dict) and "cluster_id" in node:
+                return node
+    return {}
