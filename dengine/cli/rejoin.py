@@ -6,20 +6,24 @@ as if it had voted for itself, so it cannot vote twice, and starts in the recove
 """
 
 import json
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
 from dengine import config as configuration
 from dengine import errors
 from dengine._core.node.restore import rejoin as write_meta
-from dengine._fsck.findings import Severity
+from dengine._fsck.findings import REPLACE, Severity
 from dengine._fsck.verify import Verification
 from dengine._node.datadir import Setup, setup_of
 from dengine.cli.admin import open_response, urls_of
 from dengine.cli.arguments import ExistingPath
+from dengine.cli.clusters import directories_of, may_be_peers
 from dengine.cli.directory import require_stopped, verify, writable
 from dengine.cli.paths import diagnose_path
+
+if TYPE_CHECKING:
+    from dengine.cli.responses import Status
 
 HEALTH_S = 5.0
 
@@ -31,6 +35,7 @@ class Peer(NamedTuple):
     term: int
     our_start: int  # the latest start of the stopped node that it knows of
     voters: set[int]
+    status: "Status"
 
 
 @click.command()
@@ -47,18 +52,21 @@ class Peer(NamedTuple):
 def rejoin(directory: str, config_path: str, health: str) -> None:
     """Rebuild a node's lost term and vote from its peers.
 
-    Use this if the `meta` file in DIR is missing, damaged or stale. The node must be stopped and
-    all other nodes must be running. The log and snapshots are kept. The node restarts as
-    recovering: its vote does not count toward a quorum until it has caught up.
+    Use this if the `meta` file in DIR is missing or damaged, or if DIR is an old copy. The node
+    must be stopped and all other nodes must be running. The log and snapshots are kept. The node
+    restarts as recovering: its vote does not count toward a quorum until it has caught up.
     """
     if why := diagnose_path(directory):
         raise errors.StorageError(f"{directory} {why}")
     require_stopped(directory)
     setup = setup_of(configuration.load(config_path, {"cluster.db_root_dir": directory}))
     found = verify(directory)
-    if found.meta is not None and found.term <= found.meta["term"]:
-        click.echo(f"{directory} has a valid hard state; just start the node")
-        return
+    meta = found.meta or {"node": setup.node, "term": 0, "sequence": 0}
+    if meta["node"] != setup.node:
+        raise errors.ConfigError(
+            f"{directory} belongs to node {meta['node']}, but --config-path is for node "
+            f"{setup.node}; specify the configuration of the stopped node"
+        )
     if any(f.file == "meta" and f.severity == Severity.UNREADABLE for f in found.findings):
         raise errors.FormatError(
             f"{directory}/meta is unreadable or has a newer format; run `dengine check` for details"
@@ -67,6 +75,8 @@ def rejoin(directory: str, config_path: str, health: str) -> None:
     peers = [query_peer(url, setup) for url in urls_of(health)]
     if not peers:
         raise click.UsageError("--health must list the health endpoints of all other nodes.")
+    require_own_cluster(peers, setup)
+    require_disconnected(peers, setup)
     terms = {peer.id: peer.term for peer in peers}
     voters = {voter for peer in peers for voter in peer.voters} - {setup.node}
     if not voters <= set(terms):
@@ -74,9 +84,15 @@ def rejoin(directory: str, config_path: str, health: str) -> None:
             f"only nodes {sorted(terms)} responded, but the other voters are {sorted(voters)}; "
             "pass the health ports of all of them"
         )
-    term = max([found.term, *terms.values()])
+    if (voters or meta.get("witness")) and found.is_sole_voter:
+        raise errors.CorruptionError(
+            f"{directory} is from a time when node {setup.node} was the only voter, so it would "
+            f"lead a second cluster; {REPLACE}; without a leader, see `dengine recover`"
+        )
+    term = max(found.term, meta["term"], *terms.values())
+    start = max(meta["sequence"], *(peer.our_start for peer in peers))
     with writable(directory) as lock:
-        write_meta(lock.files, setup, term, max(peer.our_start for peer in peers))
+        write_meta(lock.files, setup, term, start)
     click.echo(
         f"node {setup.node} is restored to term {term}; start it, and it recovers any "
         "missing entries from the leader"
@@ -92,6 +108,30 @@ def identify(directory: str, found: Verification, setup: Setup) -> None:
         )
     setup.incarnation = found.incarnation
     setup.cluster = found.cluster
+
+
+def require_own_cluster(peers: list[Peer], setup: Setup) -> None:
+    """The terms of another cluster with the same ID say nothing about this node's votes."""
+    own = str(setup.node), f"{setup.incarnation:016x}"
+    informed = [peer.status for peer in peers if directories_of(peer.status)]
+    knowing = [status for status in informed if own in status["incarnations"].items()]
+    for status in informed:
+        if not any(may_be_peers(status, other) for other in knowing):
+            raise errors.FormatError(
+                f"node {status['node_id']} does not know this directory as node {setup.node}; "
+                "check that --health and --config-path belong to its cluster, and that it has not "
+                "been replaced"
+            )
+
+
+def require_disconnected(peers: list[Peer], setup: Setup) -> None:
+    """A rejoined copy would make the directory of the running member look outdated."""
+    for peer in peers:
+        if any(row["id"] == setup.node and row["connected"] for row in peer.status["members"]):
+            raise errors.UnavailableError(
+                f"node {peer.id} is connected to node {setup.node}, which therefore runs on "
+                "another directory; leave it running, or retry if it has only just stopped"
+            )
 
 
 def query_peer(url: str, setup: Setup) -> Peer:
@@ -115,4 +155,4 @@ def query_peer(url: str, setup: Setup) -> Peer:
         )
     start = info["starts"].get(str(setup.node), 0)
     voters = {row["id"] for row in info["members"] if row["role"] != "learner"}
-    return Peer(int(info["node_id"]), int(info["term"]), int(start), voters)
+    return Peer(int(info["node_id"]), int(info["term"]), int(start), voters, info)

@@ -7,7 +7,11 @@ from pathlib import Path
 import pytest
 from click.testing import Result
 
+from dengine._core.node import restore
 from dengine._fsck.scan import scan_directory
+from dengine._node.datadir import setup_of
+from dengine._system.files import Files
+from dengine.config import load
 from tests.cli.invoke import dengine as cli
 from tests.support.cluster import Cluster, eventually
 
@@ -106,8 +110,24 @@ def test_node_that_lost_its_hard_state_can_rejoin(
     gone = next(i for i in others if i != leader) if leader == victim else leader
     cluster.kill(gone)  # its vote counts again towards the quorum
     put(cluster, cluster.wait_leader(other_than=[gone]), "c")
-    again = rejoin(cluster, gone, victim, next(i for i in others if i != gone))
-    assert (again.exit_code, "has a valid hard state" in again.output) == (0, True)
+
+
+def test_rejoin_with_meta_in_place_lowers_neither_term_nor_sequence(cluster: Cluster) -> None:
+    put(cluster, 3, "a")
+    cluster.terminate(3)
+    node = cluster.nodes[3]
+    before = scan_directory(str(node.data))
+    setup = setup_of(load(node.config))
+    setup.incarnation = before.incarnation
+    with Files(str(node.data)) as files:  # as if it had campaigned, unseen by its peers
+        restore.rejoin(files, setup, 50, 1 << 30)
+    before = scan_directory(str(node.data))
+    assert rejoin(cluster, 3, 1).exit_code == 3
+    assert scan_directory(str(node.data)).meta == before.meta
+    assert rejoin(cluster, 3, 1, 2).exit_code == 0
+    after = scan_directory(str(node.data)).meta
+    assert (after["term"], after["doubt"]) == (50, 1)
+    assert after["sequence"] > before.meta["sequence"]
 
 
 def test_node_restored_from_an_old_copy_stops_until_it_rejoins(
@@ -130,7 +150,7 @@ def test_node_restored_from_an_old_copy_stops_until_it_rejoins(
     process = cluster.nodes[victim].process = cluster.spawn(victim)
     assert process.wait(10) == 1
     log = cluster.nodes[victim].log.read_text()
-    assert "knows of a later start" in log
+    assert "an outdated copy" in log
     assert "dengine rejoin" in log
     (data / "meta").rename(data / "meta.older")
     assert rejoin(cluster, victim, leader, third).exit_code == 0
