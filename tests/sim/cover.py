@@ -1,6 +1,8 @@
 """The situations that a full campaign must reach at least once, as names of coverage counters."""
 
 EXPECTED = (
+    "other cluster: connected",
+    "removed node restarted",
     *(
         f"frame: {kind}"
         for kind in (

@@ -104,6 +104,7 @@ class Plan:
     locks: int = 0
     orders: int = 0  # clients that send state machine commands
     idle_ms: int = 0  # after the load, with leases and leader changes; see idle.py
+    neighbor: bool = False  # a second cluster has the same IDs; see neighbor.py
     faults: list[Fault] = field(default_factory=list)
 
     def dumps(self) -> str:
@@ -217,4 +218,34 @@ def plan(seed: int, **fixed: Any) -> Plan:
     p.options["shrink_bytes"] = r.choice((50, 50, 32 << 20))
     p.options["shrink_us"] = r.choice((1, 300)) * MS
     p.options["snapshot_entries_wait"] = r.random() < 0.2
+    p.neighbor = fixed.get("neighbor", r.random() < 0.25)
     return p
+
+
+def neighbor_of(p: Plan) -> Plan:
+    """Return the plan of the second cluster: a light load, and many membership changes."""
+    r = random.Random(f"{p.seed}, neighbor")
+    other = Plan(
+        seed=r.randrange(1 << 32),
+        nodes=3,
+        spare=2,
+        strategy=p.strategy,
+        load_ms=p.load_ms,
+        sessions=2,
+        think_us=30 * MS,
+        keys=p.keys,
+        write_percent=50,
+        large=False,
+        drift_ppm=0,
+        delay_us=0,
+        mangle=[0.0] * 4,
+        standing="none",
+        options=dict(p.options),
+    )
+    kinds = ("add", "add", "remove", "replace", "transfer", "transfer", "kill", "stop", "cut")
+    for at in range(300, p.load_ms, 300):
+        target = r.choice((-1, r.randrange(5)))
+        other.faults.append(
+            Fault(at, r.choice(kinds), target, r.randrange(1 << 20), r.randrange(5, 1000))
+        )
+    return other

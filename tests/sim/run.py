@@ -24,7 +24,8 @@ from tests.sim.cluster import Cluster
 from tests.sim.idle import IdlePeriod
 from tests.sim.locking import Lock
 from tests.sim.machines import Machines
-from tests.sim.plan import MS, Fault, Plan, plan
+from tests.sim.neighbor import Neighbors
+from tests.sim.plan import MS, Fault, Plan, neighbor_of, plan
 from tests.sim.watching import Changes, Program
 
 SECOND = 1_000_000
@@ -46,6 +47,7 @@ MILD = {
     "promote",
 }
 RETRY_MS = 50  # between attempts at an operator action
+RESTART_MS = 1000  # the delay of a supervisor
 SERVICE_US = 10 * SECOND  # a cluster with a connected majority must serve within this time
 CONVERGE_US = 15 * SECOND  # a healed cluster must serve and converge within this time
 
@@ -82,8 +84,36 @@ class Run:
         ]
         self.locks = [Lock(c, b"a%d" % i) for i in range(p.locks)]  # sort before client keys
         self.machines = Machines(c, p.orders, p.load_ms * MS) if p.orders else None
+        self.is_supervised = p.neighbor  # even removed nodes are restarted
+        self.neighbor = None
+        if p.neighbor:
+            other = neighbor_of(p)
+            other.options["cluster"] = c.nodes[0].setup.cluster
+            self.neighbor = Run(other)
+            self.neighbor.is_supervised = True
 
     def __call__(self) -> Run:
+        c, p = self.cluster, self.plan
+        self._begin()
+        if self.neighbor:
+            self.neighbor._begin()
+            neighbors = Neighbors(c, self.neighbor.cluster, p.seed)
+        c.run_for(p.load_ms * MS)
+        self._heal()
+        if p.idle_ms:
+            self._settle()
+            IdlePeriod(c, p, self._members).run()
+        if p.standing != "none":
+            self._lasting_fault(p.standing)
+        self._converge()
+        if self.neighbor:
+            neighbors.separate()
+            self.neighbor._heal()
+            self.neighbor._converge()
+        return self
+
+    def _begin(self) -> None:
+        """Start the nodes and the load, and schedule the faults."""
         c, p = self.cluster, self.plan
         c.start()
         c.load(p.sessions)
@@ -93,15 +123,6 @@ class Run:
         c.strict = not any(p.mangle)
         for fault in p.faults:
             c.at(fault.at_ms * MS, lambda fault=fault: self._inject(fault))
-        c.run_for(p.load_ms * MS)
-        self._heal()
-        if p.idle_ms:
-            self._settle()
-            IdlePeriod(c, p, self._members).run()
-        if p.standing != "none":
-            self._lasting_fault(p.standing)
-        self._converge()
-        return self
 
     # ----------------------------------------------------------------------------------- faults
     def _inject(self, fault: Fault) -> None:
@@ -127,6 +148,9 @@ class Run:
             self._readmit(node)
         elif c.is_removed(node):
             c.at(RETRY_MS * MS, lambda: self._replace_removed(node))
+            if self.is_supervised:
+                c.count("removed node restarted")
+                self._boot_in(node, RESTART_MS)
             return
         self._boot_in(node, 5 + self.plan.seed % 500)
 
@@ -536,11 +560,24 @@ class Run:
             c.kill(node)
             self._boot(node)
 
+    def _empty_unidentified(self) -> None:
+        """Follow the leader's advice for a learner whose data it cannot identify."""
+        c = self.cluster
+        for node in self._members():
+            warnings = c.nodes[c.leader()].driver.core.warnings
+            is_reported = any(each.startswith(f"node {node + 1} cannot join") for each in warnings)
+            if is_reported and self._alive(node) and not c.seats(node):
+                c.count("unidentified learner emptied")
+                c.kill(node)
+                c.wipe(node)
+                self._boot(node)
+
     def _settle(self) -> None:
         c = self.cluster
         if self._settles(CONVERGE_US // 2):
             return
         self._mount_again()
+        self._empty_unidentified()
         if not self._settles(CONVERGE_US // 2):
             raise Violation(
                 f"a healed cluster does not settle: leader {c.leader()}, "
@@ -597,6 +634,8 @@ class Run:
             for contender in lock.contenders:
                 contender.life.close()
         self.cluster.close()
+        if self.neighbor:
+            self.neighbor.close()
 
     def _check_watchers(self, replay: history.Replay, nodes: list[int]) -> None:
         if self.watchers:
