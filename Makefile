@@ -137,7 +137,7 @@ torture: $(BUILT_TESTS) $(INSTALLED) ## simulate power cuts, kill -9, damaged fi
 	$(RUN) -m tests.torture $(if $(MINUTES),--minutes $(MINUTES)) $(if $(RUNS),--runs $(RUNS)) \
 		$(if $(FROM),--from $(FROM)) $(if $(ONLY),--only "$(ONLY)")
 
-life: $(BUILT_TESTS) $(INSTALLED) ## test failover, sick nodes and membership changes under load
+life: $(BUILT_TESTS) $(INSTALLED) ## test failover, sick nodes, membership changes and operators' mistakes
 	$(RUN) -m tests.life.once
 	$(RUN) -m tests.life.once --nginx
 	$(RUN) -m tests.shared.campaign
@@ -156,6 +156,7 @@ life: $(BUILT_TESTS) $(INSTALLED) ## test failover, sick nodes and membership ch
 	$(RUN) -m tests.life.scripts
 	$(RUN) -m tests.life.closing
 	$(RUN) -m tests.life.sick
+	$(RUN) -m tests.life.slips
 
 soak: $(BUILT_TESTS) $(INSTALLED) ## check that memory, disk and descriptors level off, in an hour: MINUTES=
 	$(RUN) -m tests.life.soak $(if $(MINUTES),--minutes $(MINUTES))

@@ -88,7 +88,7 @@ def build(release: str) -> None:
 
 def environment(tree: Path) -> dict[str, str]:
     own = {name: value for name, value in os.environ.items() if not name.startswith("DENGINE")}
-    return own | {"PYTHONPATH": str(tree)}
+    return own | {"PYTHONPATH": str(tree), "DENGINE_MUTANT": os.environ.get("DENGINE_MUTANT", "0")}
 
 
 def python(tree: Path) -> list[str]:

@@ -1,0 +1,1 @@
+"""The procedures of the manual, each with one mistake of the operator."""
