@@ -38,7 +38,12 @@ def test_the_error_names_the_invariant():
 def test_a_mutant_stops_its_node(mutant, rule):
     done = subprocess.run(
         [sys.executable, "-m", "tests.mutants.seeds", "300"],
-        env={**os.environ, "PYTHONPATH": str(PLANTED), "DENGINE_MUTANT": str(mutant)},
+        env={
+            **os.environ,
+            "PYTHONPATH": str(PLANTED),
+            "DENGINE_MUTANT": str(mutant),
+            "DENGINE_INVARIANTS": "1",
+        },
         cwd=PLANTED,
         capture_output=True,
         text=True,

@@ -49,6 +49,8 @@ def python(tree: Path, mutant: int, *arguments: str) -> subprocess.CompletedProc
     """Run Python, and kill the nodes that it leaves behind. Raise TimeoutExpired if it hangs."""
     env = {**os.environ, "DENGINE_MUTANT": str(mutant), "PYTHONHASHSEED": "0"}
     env["PYTHONPATH"] = str(tree)  # or a test's subprocess in another folder imports the checkout
+    if "pytest" in arguments:  # a test that expects an InvariantError would kill every mutant
+        env["DENGINE_INVARIANTS"] = "1"
     with subprocess.Popen(
         [sys.executable, *arguments],
         cwd=tree,

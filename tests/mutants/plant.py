@@ -3,10 +3,10 @@
     python -m tests.mutants.plant TREE
 
 The shipped code contains no mutants. They are patches: `patches/PACKAGE/MODULE.diff` for a module
-of the core, and the same for a Python module of `dengine/_PACKAGE`, `cache`, `client` or `engine`.
-Each hunk begins with a line `@@`. Its lines begin with a space, a minus or a plus, as in a diff,
-and there are no line numbers. A hunk must match exactly once; comments are
-ignored. A mutant is active only where `MUTANT(n)` is true: see mutant.h.
+of the core, and the same for a Python module of `dengine/_PACKAGE`, `cache`, `cli`, `client` or
+`engine`. Each hunk begins with a line `@@`. Its lines begin with a space, a minus or a plus, as in
+a diff, and there are no line numbers. A hunk must match exactly once; comments are ignored. A
+mutant is active only where `MUTANT(n)` is true, and turns the core's invariants off: see mutant.h.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ DECLARED = f"""
 
 cdef extern from "{HEADER}" nogil:
     bint MUTANT(int n)
+    bint CHECKS_INVARIANTS
 """
 DEFINED = """
 
@@ -57,7 +58,7 @@ def module_of(patch: Path) -> Path:
 
 def is_python(patch: Path) -> bool:
     package = patch.relative_to(PATCHES).parts[0] if patch.is_relative_to(PATCHES) else ""
-    return package.startswith("_") or package in ("cache", "client", "engine")
+    return package.startswith("_") or package in ("cache", "cli", "client", "engine")
 
 
 def python_mutants() -> set[int]:

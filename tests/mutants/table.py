@@ -2057,4 +2057,142 @@ MUTANTS = {
             "tests/core/test_watchers.py::test_backlog_is_kept_for_a_watcher_that_has_yet_to_be_woken",
         ),
     ),
+    1500: Mutant(
+        "a node obeys REMOVED from a peer that it does not know", "Nodes of another cluster"
+    ),
+    1501: Mutant(
+        "REMOVED is sent without a handshake",
+        "Nodes of another cluster",
+        ("tests/life/test_slips.py::test_removed_node_stops_at_every_start",),
+    ),
+    1502: Mutant(
+        "votes are requested from a peer that does not count",
+        "Nodes of another cluster",
+        (
+            "tests/core/test_other_cluster.py::test_follower_sends_no_request_to_the_namesake_of_its_leader",
+        ),
+    ),
+    1503: Mutant(
+        "the incarnation of a non-member is recorded",
+        "Nodes of another cluster",
+        (
+            "tests/core/test_other_cluster.py::test_leader_sends_no_entries_to_a_peer_that_claims_a_newer_configuration",
+        ),
+    ),
+    1504: Mutant(
+        "a leader serves a peer that does not count",
+        "Nodes of another cluster",
+        ("tests/core/test_other_cluster.py::test_leader_serves_no_stranger",),
+    ),
+    1505: Mutant(
+        "a follower forwards to whoever has its leader's slot",
+        "Nodes of another cluster",
+        (
+            "tests/core/test_other_cluster.py::test_follower_sends_no_request_to_the_namesake_of_its_leader",
+        ),
+    ),
+    1506: Mutant(
+        "a follower takes a read index from any peer",
+        "Nodes of another cluster",
+        ("tests/core/test_other_cluster.py::test_follower_takes_no_read_index_from_a_stranger",),
+    ),
+    1507: Mutant("a learner is bound to a directory with unknown data", "Nodes of another cluster"),
+    1510: Mutant(
+        "an outdated copy starts again",
+        "Old copies and restores",
+        ("tests/life/test_slips.py::test_outdated_copy_stays_refused",),
+    ),
+    1511: Mutant(
+        "an empty directory makes a peer forget the member's start",
+        "Old copies and restores",
+        ("tests/life/test_slips.py::test_outdated_copy_stays_refused",),
+    ),
+    1512: Mutant(
+        "a clone with a later start displaces the connected member",
+        "Old copies and restores",
+        ("tests/life/test_slips.py::test_clone_does_not_lock_out_the_member",),
+    ),
+    1513: Mutant(
+        "a restored node does not record its rivals",
+        "Old copies and restores",
+        ("tests/life/test_slips.py::test_restore_waits_until_each_recorded_peer_is_empty",),
+    ),
+    1514: Mutant(
+        "a refused restore responds to queries",
+        "Old copies and restores",
+        (
+            "tests/life/test_slips.py::test_refused_restore_does_not_keep_the_serving_one_from_starting",
+        ),
+    ),
+    1515: Mutant(
+        "a node that has served records its rivals",
+        "Old copies and restores",
+        ("tests/life/test_slips.py::test_node_that_has_served_records_no_refusal",),
+    ),
+    1516: Mutant(
+        "a sole member starts although its cluster has grown",
+        "Old copies and restores",
+        ("tests/life/test_slips.py::test_copy_from_before_the_growth_neither_rejoins_nor_starts",),
+    ),
+    1517: Mutant(
+        "a sole member ignores a newer peer that dials it",
+        "Old copies and restores",
+        ("tests/life/test_slips.py::test_copy_from_before_the_growth_stops_when_it_is_dialled",),
+    ),
+    1518: Mutant(
+        "rejoin accepts the directory of a sole voter",
+        "Old copies and restores",
+        ("tests/life/test_slips.py::test_copy_from_before_the_growth_neither_rejoins_nor_starts",),
+    ),
+    1519: Mutant(
+        "rejoin lowers the term",
+        "Old copies and restores",
+        (
+            "tests/cli/test_rejoin.py::test_rejoin_with_meta_in_place_lowers_neither_term_nor_sequence",
+        ),
+    ),
+    1520: Mutant(
+        "rejoin lowers the sequence",
+        "Old copies and restores",
+        (
+            "tests/cli/test_rejoin.py::test_rejoin_with_meta_in_place_lowers_neither_term_nor_sequence",
+        ),
+    ),
+    1521: Mutant(
+        "rejoin does without a voter",
+        "Old copies and restores",
+        (
+            "tests/cli/test_rejoin.py::test_rejoin_with_meta_in_place_lowers_neither_term_nor_sequence",
+        ),
+    ),
+    1522: Mutant(
+        "rejoin accepts a copy of a running member",
+        "Old copies and restores",
+        ("tests/life/test_slips.py::test_clone_does_not_lock_out_the_member",),
+    ),
+    1523: Mutant(
+        "rejoin takes the terms of another cluster",
+        "Old copies and restores",
+        ("tests/life/test_slips.py::test_rejoin_tells_apart_clusters_with_one_id",),
+    ),
+    1530: Mutant(
+        "only the first host of a list gets its scheme",
+        "Clients",
+        ("tests/security/test_addresses.py::test_first_bytes_on_the_wire",),
+    ),
+    1531: Mutant(
+        "a CA is ignored for an address without a scheme",
+        "Clients",
+        ("tests/security/test_addresses.py::test_first_bytes_on_the_wire",),
+    ),
+    1532: Mutant(
+        "any failed handshake leads to plaintext",
+        "Clients",
+        ("tests/security/test_addresses.py::test_first_bytes_on_the_wire",),
+    ),
+    1533: Mutant(
+        "an address that has spoken TLS falls back",
+        "Clients",
+        ("tests/security/test_addresses.py::test_address_that_has_spoken_tls_never_falls_back",),
+    ),
 }
