@@ -104,6 +104,7 @@ BUILD = Path("build", FLAVOUR)
 TRANSLATED = Path("build", "c-debug" if DEBUG else "c")
 FINGERPRINT = BUILD / "fingerprint"  # the digests of the inputs and modules of a clean build
 JOB_BYTES = 250 << 20  # the peak memory of Cython or the compiler on the largest module
+MODULES_PER_WORKER = 12  # Cython keeps about 11 MB for each module that a process has translated
 
 DIRECTIVES = {
     "language_level": 3,
@@ -295,6 +296,8 @@ class BuildInParallel(build_ext):
     """Translates and compiles in parallel, and prints a line per finished module."""
 
     def run(self) -> None:
+        if not self.extensions:
+            return
         require_compiler()
         if not has_nghttp2():
             print("building without gRPC, because libnghttp2-dev is not installed", file=sys.stderr)
@@ -313,21 +316,34 @@ class BuildInParallel(build_ext):
 
     def translate_and_compile(self, c_directory: Path) -> None:
         self.drop_stale()
+        waiting = extensions()
+        # The runtime comes first and alone. That loads Cython, whose memory `jobs` must know of.
+        sources = self.translate([waiting.pop()], c_directory, 0)
+        while waiting:
+            workers = jobs()
+            size = workers * MODULES_PER_WORKER
+            sources |= self.translate(waiting[:size], c_directory, workers)
+            del waiting[:size]
+        for extension in self.extensions:
+            extension.sources = sources[extension.name]
+        super().run()
+
+    def translate(
+        self, modules: list[Extension], c_directory: Path, workers: int
+    ) -> dict[str, list[str]]:
+        """Run Cython in new worker processes, and return the C files of each module."""
         translated = cythonize(
-            extensions(),
+            modules,
             build_dir=str(c_directory),
             compiler_directives=DIRECTIVES,
             shared_utility_qualified_name=RUNTIME,
             shared_utility_features_disabled=["MemoryView"],
-            nthreads=jobs(),
+            nthreads=workers,
             force=self.force,
             annotate=os.environ.get("DENGINE_ANNOTATE") == "1",
             cache="CYTHON_CACHE_DIR" in os.environ,
         )
-        sources = {e.name: e.sources for e in translated}
-        for extension in self.extensions:
-            extension.sources = sources[extension.name]
-        super().run()
+        return {module.name: module.sources for module in translated}
 
     def copy_extensions_to_source(self) -> None:
         self.force = True  # those of the other flavour may be newer
