@@ -82,8 +82,10 @@ in_worker(lambda: (owner.use(), thread.join(), seen)[2])
 def test_a_fork_during_a_reset_leaves_no_lock_held() -> None:
     program = """
 def fork_in_thread():
-    thread = threading.Thread(target=in_worker, args=[owner.use])
+    started = threading.Event()  # until then, this thread may hold the GIL's mutex at the fork
+    thread = threading.Thread(target=lambda: started.wait() and in_worker(owner.use))
     thread.start()
+    started.set()
     thread.join()
 
 owner = Owner(fork_in_thread)
