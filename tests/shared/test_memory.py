@@ -16,6 +16,7 @@ import dengine
 from dengine._core.shared.direct import NodeMemory
 from dengine._core.shared.table import NodeTable, discard_stores
 from dengine._recipes.many import Progress
+from dengine._server.shared import memory as node_memory
 from dengine._shared.handshake import greet
 from dengine.errors import NoMemoryError
 from tests.shared.processes import WAIT_S, kill, memory_mib, node_pid, paused
@@ -243,3 +244,26 @@ def test_process_with_a_limit(path, limit, is_starter):
             db.close()
         is_direct = not is_starter and limit != "AS"
         assert finish(child(code, path)) == (0, f"b'v' {is_direct}\n", "")
+
+
+@pytest.mark.parametrize(
+    ("release", "policy", "huge_pages"),
+    [
+        ("6.14.0-37-generic", "[never]", [True]),
+        ("6.15.0", "[never]", [False]),
+        ("6.17.0-14-generic", "always [advise]", [False]),
+        ("6.17.0-14-generic", "[always] advise", []),  # the store stays private
+        ("6.12.0-124.el10_1.x86_64", "[never]", [False]),
+        ("7.0.1", "[always]", [True]),
+    ],
+)
+def test_no_huge_pages_where_freeing_one_can_corrupt_a_read(
+    tmp_path, monkeypatch, release, policy, huge_pages
+):
+    calls = []
+    (tmp_path / "shmem_enabled").write_text(policy)
+    monkeypatch.setattr(node_memory, "HUGE_PAGES", tmp_path)
+    monkeypatch.setattr(node_memory, "share_stores", lambda _, huge: calls.append(huge))
+    monkeypatch.setattr(os, "uname", lambda: os.uname_result(("Linux", "", release, "", "")))
+    node_memory.share_memory()
+    assert calls == huge_pages

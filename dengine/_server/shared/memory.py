@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import resource
 from contextlib import suppress
 from pathlib import Path
@@ -14,6 +15,7 @@ from dengine._system.backend import PORTABLE
 CHUNK_BYTES = 2 << 20
 MAX_BYTES = 1 << 42
 STRICT_OVERCOMMIT = "2"
+HUGE_PAGES = Path("/sys/kernel/mm/transparent_hugepage")
 
 
 def share_memory() -> None:
@@ -27,9 +29,24 @@ def share_memory() -> None:
     if any(soft != resource.RLIM_INFINITY for soft, _ in limits):
         return
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    huge_pages = "[never]" not in setting("/sys/kernel/mm/transparent_hugepage/enabled")
+    huge_pages = "[never]" not in setting(HUGE_PAGES / "enabled")
+    if has_split_race(os.uname().release):
+        huge_pages = False
+        policies = " ".join(map(setting, HUGE_PAGES.glob("**/shmem_enabled")))
+        if re.search(r"\[(always|within_size|force)]", policies):  # the file would get them anyway
+            return
     with suppress(OSError):  # the file is sparse, but `ulimit -f` applies to it
         share_stores(min(2 * memory // CHUNK_BYTES * CHUNK_BYTES, MAX_BYTES), huge_pages)
+
+
+def has_split_race(release: str) -> bool:
+    """Return whether a reader may get the wrong page while part of a huge page is freed.
+
+    Linux 6.15 brought this race, and commit 577a1f495fd7 fixed it for 7.0. A version does not tell
+    whether a distribution has backported the fix or, as Red Hat does with memory code, the race.
+    """
+    version = tuple(map(int, re.findall(r"\d+", release)[:2]))
+    return (6, 15) <= version < (7, 0) or (version == (6, 12) and ".el10" in release)
 
 
 def free_memory() -> None:
@@ -44,7 +61,7 @@ def read_only_copy(fd: int) -> int:
     return os.open(f"/proc/self/fd/{fd}", os.O_RDONLY)
 
 
-def setting(path: str) -> str:
+def setting(path: str | Path) -> str:
     try:
         return Path(path).read_text().strip()
     except OSError:
