@@ -15,7 +15,7 @@ from dengine._model.arguments import CONSISTENCIES
 from dengine._node.node import Node
 from dengine._security.tokens import create_operator_token
 from dengine._server.http.admission import Admission
-from dengine._server.http.idempotency import safe_timeouts
+from dengine._server.http.idempotency import TICK_MS, safe_timeouts
 from dengine._server.http.routes import Find, Routes
 from dengine._server.response_memory import response_memory
 from dengine._server.route_table import client_routes
@@ -79,6 +79,7 @@ def http_server(
         request_timeout_us=http.request_timeout_ms * 1000,
         idle_timeout_ms=idle,
         late_ms=late,
+        expires_after_ms=late + TICK_MS,
         header_timeout_ms=http.header_timeout_ms,
         max_connections=limit,
         max_pipeline=http.max_pipeline,

@@ -23,6 +23,7 @@ from dengine.client._auth import File, load_credentials
 from dengine.client._commands.kv import Request
 from dengine.client._commands.watch import WatchState
 from dengine.client._connection import ResponseStream
+from dengine.client._deadline import Deadlines, needs_deadline
 from dengine.client._endpoint import Endpoint
 from dengine.client._leader import LeaderSearch
 from dengine.client._network import Network
@@ -65,6 +66,7 @@ class BaseClient:
         self._timeout = timeout
         self._silence = silence
         self._latency = Latency()
+        self._deadlines = Deadlines(self._network)
         self._leader = LeaderSearch(self._network, self._endpoints)
         self._unconfirmed: dict[int, str] = {}  # by lease: the header of a `_join_lock` that failed
         _clients.add(self)
@@ -87,8 +89,15 @@ class BaseClient:
         return self._timeout if timeout is None else check_timeout(timeout)
 
     def _steps(self, request: Request[T], timeout: float, results: list[T]) -> Steps[None]:
-        network = self._network
         endpoints = self._leader.before(request)
+        if request.method != "GET" and needs_deadline(request):
+            return self._deadlines.write(self._attempts, endpoints, request, timeout, results)
+        return self._attempts(endpoints, request, timeout, results)
+
+    def _attempts(
+        self, endpoints: Sequence[Endpoint], request: Request[T], timeout: float, results: list[T]
+    ) -> Steps[None]:
+        network = self._network
         if _tracing.is_active():
             loop = RetryLoop(network, endpoints, timeout, self._latency, request, network.now())
             return _tracing.traced(loop, results)

@@ -60,8 +60,9 @@ CHUNK_BYTES = 1 << 16  # bytes per read
 NO_LINGER = b"".join(n.to_bytes(2 if sys.platform == "win32" else 4, sys.byteorder) for n in (1, 0))
 RAFT = b"not a dengine peer"  # a node's reply to HTTP on its Raft port
 # Header names as nodes spell them. A proxy may change their case.
-NAMES = b"""Cache-Control Content-Encoding Content-Length Content-Type Date Dengine-Revision ETag
-    Idempotency-Key Location Retry-After Server Transfer-Encoding Vary X-Accel-Buffering""".split()
+NAMES = b"""Cache-Control Content-Encoding Content-Length Content-Type Date Dengine-Deadline
+    Dengine-Revision ETag Idempotency-Key Location Retry-After Server Transfer-Encoding Vary
+    X-Accel-Buffering""".split()
 SPELLED = frozenset(NAMES)
 SPELLING = {name.lower(): name for name in NAMES}
 

@@ -26,7 +26,7 @@ from typing import Generic, NamedTuple, TypeVar
 
 from dengine import errors
 from dengine._model.interrupts import pass_interrupt
-from dengine._model.outcomes import OUTCOMES, Action, Data, OutcomeSpec
+from dengine._model.outcomes import DEADLINE_PASSED, OUTCOMES, Action, Data, OutcomeSpec
 from dengine.client._commands.kv import LEADER, Request
 from dengine.client._connection import (
     MALFORMED,
@@ -63,6 +63,10 @@ Target = Address | Endpoint  # the latter is a host name that has no address yet
 Wait = tuple[Collection[int], Collection[int], float]  # descriptors to read and to write; seconds
 # A connection stands for FIRST_WAIT_S of waiting for its response. Any wait may end early.
 Steps = Generator[Wait | Connection[Address], None, T]
+
+
+class DeadlinePassed(Exception):
+    """A write needs a new deadline. All its attempts are known to have failed."""
 
 
 class Latency:
@@ -439,6 +443,9 @@ class RetryLoop(Generic[T]):
             self.reject(problem.error)
             return
         self.failures.record_outcome(problem.spec, seconds)
+        has_failed = not (self.failures.unknown or self.in_flight)
+        if problem.reason == DEADLINE_PASSED and self.request.may_renew and has_failed:
+            raise DeadlinePassed
         self.record_failure(address, Reason(problem.reason, problem.code), retry_after(response))
 
     def reject(self, error: errors.Error) -> None:

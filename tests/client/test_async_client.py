@@ -260,7 +260,7 @@ def test_an_outage_does_not_limit_later_batches(peer: Peer) -> None:
 
     async def main() -> None:
         async with AsyncClient(peer.url) as client:
-            peer.fail = drop
+            peer.deadlines, peer.fail = None, drop
             async with client.batch(timeout=0.05):
                 pass
             peer.fail = limits

@@ -21,6 +21,7 @@ from dengine._core.http.response import Problem, problem
 from dengine._core.node.peer import FAULTS
 from dengine.client._commands import kv
 from dengine.client._connection import RAFT, Connection, Response, TransportError
+from dengine.client._deadline import Deadline
 from dengine.client._network import UNACKNOWLEDGED_MS
 from dengine.client._response import ERRORS, retry_after, row_of
 from dengine.client._retry import RETRY_WINDOW_S
@@ -285,6 +286,7 @@ def url_of(listener: socket.socket) -> str:
 
 def test_silent_node_does_not_use_up_the_timeout(kind, peer, silent, client_clock):
     with kind([url_of(silent), peer.url], timeout=60) as client:
+        client._deadlines.current = Deadline("", *[float("inf")] * 3)  # so the write comes first
         started = client_clock.now
         client_clock.silent = lambda _: client_clock.now == started
         assert client.put("k", "v") == 1

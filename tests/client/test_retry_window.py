@@ -32,9 +32,13 @@ def seconds(config: str, name: str) -> float:
 def test_idempotency_results_outlive_all_retries() -> None:
     idle, late = idempotency.safe_timeouts(HTTP.idle_timeout_ms, HTTP.idempotency_retention_ms)
     sent = idempotency.CLIENT_MS + idempotency.PROXY_MS
-    assert (
-        sent + idempotency.HANDSHAKE_MS + late + idempotency.LINK_MS < HTTP.idempotency_retention_ms
-    )
+    accepted = sent + idempotency.HANDSHAKE_MS + late + idempotency.TICK_MS
+    assert accepted + idempotency.LINK_MS < HTTP.idempotency_retention_ms
+    manual = (ROOT / "docs/proxies.md").read_text().partition("## Retry timing")[2]
+    documented_s = sum(map(float, re.findall(r"\| ([\d.]+) s \|", manual)))
+    assert documented_s == pytest.approx((accepted + idempotency.LINK_MS) / 1000, abs=0.2)
+    valid, reuse = idempotency.deadline_times(HTTP.idempotency_retention_ms)
+    assert reuse + sent <= valid, "a deadline outlasts the retries of the last write that uses it"
     assert idle == HTTP.idle_timeout_ms, "as configured"
     assert late >= idle + 2000, "a client that was idle must have time left for an election"
     assert 1000 * sum(2**n for n in range(idempotency.HANDSHAKES + 1)) == idempotency.HANDSHAKE_MS
@@ -95,30 +99,36 @@ def skip_reason() -> str:
     return missing() or (f"not installed: {', '.join(absent)}" if absent else "")
 
 
-@pytest.mark.long
-@pytest.mark.needs(skip_reason())
-def test_retry_that_arrives_when_a_partition_heals(tmp_path: Path) -> None:
+def run_in_namespaces(module: str, root: Path):
+    """Return the JSON that the program prints."""
+    unshare = ["unshare", "--net", "--mount", "--propagation", "private"]
     done = subprocess.run(
-        [
-            "unshare",
-            "--net",
-            "--mount",
-            "--propagation",
-            "private",
-            sys.executable,
-            "-m",
-            "tests.http.cut",
-            str(tmp_path),
-        ],
+        [*unshare, sys.executable, "-m", module, str(root)],
         cwd=ROOT,
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         text=True,
         capture_output=True,
-        timeout=120.0,
+        timeout=180.0,
     )
     assert done.returncode == 0, done.stderr + "".join(
-        p.read_text()[-2000:] for p in tmp_path.glob("*log*")
+        p.read_text()[-2000:] for p in root.glob("*log*")
     )
-    held = json.loads(done.stdout)
+    return json.loads(done.stdout)
+
+
+@pytest.mark.long
+@pytest.mark.needs(missing())
+@pytest.mark.skipif(
+    not Path("/proc/sys/net/ipv4/tcp_rto_max_ms").exists(), reason="needs Linux 6.15"
+)
+def test_retry_that_arrives_seconds_after_a_paused_machine_resumes(tmp_path: Path) -> None:
+    found = run_in_namespaces("tests.http.paused", tmp_path)
+    assert found == {"put": [503, "newer"], "txn": [503, "newer"]}
+
+
+@pytest.mark.long
+@pytest.mark.needs(skip_reason())
+def test_retry_that_arrives_when_a_partition_heals(tmp_path: Path) -> None:
+    held = run_in_namespaces("tests.http.cut", tmp_path)
     assert {held[f"{way}1"] for way in ("nginx", "haproxy", "new")} == {"newer"}, "as shipped"
     assert (held["nginx2"], held["new2"]) == ("old", "old"), "unprotected, the retries are applied"

@@ -252,7 +252,7 @@ def test_retry_after_is_obeyed():
         world.set_fault(world.nodes[0], "busy")
         with pytest.raises(errors.NotProposedError):
             client.put("1", "", timeout=3.5)
-    assert len(world.requests) == 4
+    assert len(world.requests) == 1 + 4  # the first asks for a deadline
 
 
 if __name__ == "__main__":

@@ -31,7 +31,7 @@ RETENTION_MS = 5000  # a tenth of the default; below the configurable minimum
 GUARDED, UNGUARDED, REACHABLE = 1, 2, 3  # node IDs
 # Drop everything except the SYN of a connection.
 CUT = "tcp flags & (syn | ack) != syn drop"
-NODE = f"""
+NODE = """
 import sys
 from msgspec.structs import replace
 from dengine import config
@@ -41,12 +41,12 @@ if sys.argv[2] == "bare":
     application.safe_timeouts = lambda *_: Timeouts(75_000, 75_000)
     server.HANDSHAKES = 5
 c = config.load(sys.argv[1])
-server.run(replace(c, http=replace(c.http, idempotency_retention_ms={RETENTION_MS})), "info")
+server.run(replace(c, http=replace(c.http, idempotency_retention_ms=int(sys.argv[3]))), "info")
 """
 
 
 @contextlib.contextmanager
-def running(command: list[str], log: Path) -> Iterator[None]:
+def running(command: list[str], log: Path) -> Iterator[int]:
     with log.open("ab") as file:
         process = subprocess.Popen(
             ["setpriv", "--pdeathsig", "KILL", *command],
@@ -57,13 +57,13 @@ def running(command: list[str], log: Path) -> Iterator[None]:
             start_new_session=True,
         )
     try:
-        yield
+        yield process.pid
     finally:
         os.killpg(process.pid, signal.SIGKILL)  # includes the Nginx workers
         process.wait()
 
 
-def node(network: Network, root: Path, i: int) -> list[str]:
+def node(network: Network, root: Path, i: int, retention_ms: int = RETENTION_MS) -> list[str]:
     path = root / f"n{i}.toml"
     path.write_text(
         shipped_with(
@@ -88,6 +88,7 @@ def node(network: Network, root: Path, i: int) -> list[str]:
         NODE,
         str(path),
         "bare" if i == UNGUARDED else "shipped",
+        str(retention_ms),
     ]
 
 

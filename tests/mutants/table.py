@@ -2195,4 +2195,54 @@ MUTANTS = {
         "Clients",
         ("tests/security/test_addresses.py::test_address_that_has_spoken_tls_never_falls_back",),
     ),
+    1540: Mutant("only a node's own clock limits the age of a write, as in 0.7", "Retries"),
+    1541: Mutant(
+        "a node has caught up before it has applied the term's no-op",
+        "Retries",
+        ("tests/core/test_deadlines.py",),
+    ),
+    1542: Mutant(
+        "a follower has caught up as soon as it hears the leader",
+        "Retries",
+        ("tests/core/test_deadlines.py",),
+    ),
+    1543: Mutant(
+        "a new connection to the same leader needs no catching up",
+        "Retries",
+        ("tests/core/test_deadlines.py",),
+    ),
+    1544: Mutant(
+        "a write that became late while it was held is sent",
+        "Retries",
+        ("tests/core/test_deadlines.py",),
+    ),
+    1545: Mutant(
+        "a handshake cannot predate a pause", "Retries", ("tests/core/test_deadlines.py",)
+    ),
+    1546: Mutant("a resend ignores the deadline", "Retries", ("tests/core/test_deadlines.py",)),
+    1547: Mutant(
+        "a request's age counts from its arrival",
+        "Retries",
+        (
+            "tests/client/test_retry_window.py::test_retry_that_arrives_seconds_after_a_paused_machine_resumes",
+        ),
+    ),
+    1548: Mutant("a client's deadline is ignored", "Retries", ("tests/client/test_deadline.py",)),
+    1549: Mutant(
+        "the writes of Python handlers have no deadline",
+        "Retries",
+        (
+            "tests/client/test_retry_window.py::test_retry_that_arrives_seconds_after_a_paused_machine_resumes",
+        ),
+    ),
+    1550: Mutant(
+        "a write with an unknown outcome gets a new deadline",
+        "Retries",
+        ("tests/client/test_deadline.py",),
+    ),
+    1551: Mutant(
+        "a write gets a new deadline while an attempt is in flight",
+        "Retries",
+        ("tests/client/test_deadline.py",),
+    ),
 }

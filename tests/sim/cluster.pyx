@@ -20,7 +20,8 @@ from dengine._core.store.command cimport (BATCH, COMMAND_HEADER, DELETE, DELETE_
                                           GRANT, IS_REVISION, LOCK, MACHINE_COMMAND, PUT, PUT_IF,
                                           REVOKE, TXN, UPGRADE, encode_delete, encode_delete_if,
                                           encode_grant, encode_in_session, encode_machine_command,
-                                          encode_put, encode_put_if, encode_revoke, encode_upgrade)
+                                          encode_put, encode_put_if, encode_revoke, encode_upgrade,
+                                          has_key)
 from dengine._core.store.idempotency cimport CHUNK, PinnedResults, Idempotency, CachedResult
 from dengine._core.store.kv cimport KV
 from dengine._core.store.leases cimport Leases
@@ -46,6 +47,7 @@ WORDS = [name.lower().replace("_", " ") for name in Status.__members__][:STATUSE
 cdef enum:
     LARGE = 600 << 10           # maximum value size; large values are not written inline
     LATE = 3                    # entries by which a settled follower may lag
+    EXPIRES_MS = 1500           # for the keyed writes of the load; short, so that some are late
 
 
 cdef class Client(Waiter):
@@ -343,7 +345,8 @@ cdef class Cluster(AdminCluster):
         return (<Client>what).session.retry(<Client>what)
 
     def put(self, int node, bytes key not None, bytes value not None,
-            uint64_t timeout_us=5_000_000, bytes idempotency=None, bint repeated=False):
+            uint64_t timeout_us=5_000_000, bytes idempotency=None, bint repeated=False,
+            uint64_t expires_ms=0):
         """Submit a put to the node. Set `repeated` if another attempt of it may be applied."""
         cdef Client c = self.new_client(node, key, PUT, 0, timeout_us)
         c.value = value
@@ -352,6 +355,7 @@ cdef class Cluster(AdminCluster):
             c.command = with_idempotency_key(idempotency, c.command)
             c.keyed = True
         c.repeated = repeated
+        c.expires_ms = expires_ms
         return self.submit(c)
 
     def delete(self, int node, bytes key not None, uint64_t timeout_us=5_000_000):
@@ -462,6 +466,8 @@ cdef class Cluster(AdminCluster):
         cdef Outcome refused
         self.clients.append(c)
         node.open[id(c)] = c
+        if c.session is not None and c.command is not None and has_key(c.command):
+            c.expires_ms = node.driver.requests.deadlines.connected_ms() + EXPIRES_MS
         if self.event_log is not None:
             self.log_event(f"{c.describe()}: asked")
         if node.old and c.command is not None and (

@@ -127,6 +127,8 @@ EXPECTED = (
     "idle: leader change",
     "idle: lease expired",
     "idle: late retry",
+    "late: paused node",
+    "late: delayed attempt",
     "standing: one down",
     "standing: leader cut from one",
     "standing: one way to leader",

@@ -43,7 +43,8 @@ cdef class FakeDriver(Driver):
     def __init__(self):
         self.core = self.fake = FakeCore()
         self.kv = self.core.kv = KV()
-        self.state = ReplicatedState(self.kv, Writes(1, 1, 1, 0, True))
+        self.requests.deadlines.core = self.core
+        self.state = self.core.state = ReplicatedState(self.kv, Writes(1, 1, 1, 0, True))
         self.core.io = kernel()
         self.loop = asyncio.get_running_loop()
         self.waiting = []

@@ -22,6 +22,7 @@ cdef class SimNode:
     cdef public int old_version             # the highest cluster version of that release
     cdef tuple switched                     # (term, version) of its last proposed switch
     cdef bint paused
+    cdef uint64_t overruns_us               # its clock stood still, so its lease may last till then
     cdef list deferred                      # events while paused
     cdef list links                         # MemLink or None, by peer
     cdef dict open                          # pending requests

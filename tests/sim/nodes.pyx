@@ -325,6 +325,22 @@ cdef class Nodes(Events):
             if self.event_log is not None:
                 self.log_event(f"node {i + 1} is paused for {us} us")
 
+    def pause_machine(self, int i):
+        """Pause the process and its clock, until `resume_machine`."""
+        cdef SimNode node = <SimNode>self.nodes[i]
+        node.paused = True
+        node.disk.state.clock.offset_us = clock_us(&node.disk.state.clock)
+        node.disk.state.clock.base_us = NULL
+        self.log_event(f"the machine of node {i + 1} is paused")
+
+    def resume_machine(self, int i):
+        cdef SimNode node = <SimNode>self.nodes[i]
+        cdef uint64_t stopped_us = node.disk.state.clock.offset_us
+        node.disk.state.clock.base_us = &self.now_us
+        node.disk.state.clock.offset_us -= clock_us(&node.disk.state.clock) - stopped_us
+        node.overruns_us = self.now_us + 2000 * node.setup.lease_ms
+        self.resume(node)
+
     def resume(self, SimNode node not None):
         """Resume a paused node in the worst order: its timer first, then the deferred events."""
         if not node.paused:
@@ -468,7 +484,7 @@ cdef class Nodes(Events):
         cdef int n = 0
         for node in self.nodes:
             if node.alive and not node.paused and node.driver.core.raft.role == LEADER and (
-                    node.driver.core.failed is None
+                    node.driver.core.failed is None and self.now_us >= node.overruns_us
                     and node.driver.core.raft.has_valid_lease(clock_us(&node.disk.state.clock))):
                 n += 1
         if n > 1:

@@ -105,6 +105,7 @@ class Plan:
     orders: int = 0  # clients that send state machine commands
     idle_ms: int = 0  # after the load, with leases and leader changes; see idle.py
     neighbor: bool = False  # a second cluster has the same IDs; see neighbor.py
+    late_writes: int = 0  # rounds of late.py, after the load
     faults: list[Fault] = field(default_factory=list)
 
     def dumps(self) -> str:
@@ -219,6 +220,8 @@ def plan(seed: int, **fixed: Any) -> Plan:
     p.options["shrink_us"] = r.choice((1, 300)) * MS
     p.options["snapshot_entries_wait"] = r.random() < 0.2
     p.neighbor = fixed.get("neighbor", r.random() < 0.25)
+    if p.options["idempotency_retention_ms"] >= 20_000:  # the least that users can set
+        p.late_writes = fixed.get("late_writes", r.choice((0, 0, 0, 0, 1, 1)))
     return p
 
 

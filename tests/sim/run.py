@@ -22,6 +22,7 @@ from tests.sim import history
 from tests.sim.checks import Violation
 from tests.sim.cluster import Cluster
 from tests.sim.idle import IdlePeriod
+from tests.sim.late import LateWrites
 from tests.sim.locking import Lock
 from tests.sim.machines import Machines
 from tests.sim.neighbor import Neighbors
@@ -103,6 +104,9 @@ class Run:
         if p.idle_ms:
             self._settle()
             IdlePeriod(c, p, self._members).run()
+        for turn in range(p.late_writes):
+            self._settle()
+            LateWrites(c, p, self._members(), turn).run()
         if p.standing != "none":
             self._lasting_fault(p.standing)
         self._converge()

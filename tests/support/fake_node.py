@@ -7,8 +7,11 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from itertools import repeat
 from typing import Any
 from urllib.parse import parse_qsl, unquote_to_bytes
+
+LIMITS = b'{"key_bytes": 4096, "value_bytes": 1048576, "body_bytes": 1572864, "level": 2}'
 
 
 class Peer(ThreadingHTTPServer):
@@ -28,6 +31,8 @@ class Peer(ThreadingHTTPServer):
         self.overview: dict[str, object] = {}  # /admin/status, which older nodes lack
         self.fail: Callable[[Handler], bool] = lambda _: False
         self.page = 2  # items per page
+        # For GET /limits, which precedes writes. Only with None does `requests` or `fail` see it.
+        self.deadlines: Iterator[str] | None = repeat("41250; max-age=11")
 
     def handle_error(self, *args: Any) -> None:
         """Ignore clients that disconnect."""
@@ -53,6 +58,9 @@ class Handler(BaseHTTPRequestHandler):
 
     def do(self) -> None:
         peer, body = self.server, self.rfile.read(int(self.headers["Content-Length"] or 0))
+        if self.path == "/limits" and peer.deadlines is not None:
+            self.answer(200, LIMITS, Dengine_Revision="0", Dengine_Deadline=next(peer.deadlines))
+            return
         peer.requests.append(f"{self.command} {self.path}")
         peer.keys.append(self.headers["Idempotency-Key"])
         if peer.fail(self):

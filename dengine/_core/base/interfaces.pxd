@@ -119,6 +119,7 @@ cdef enum Strategy:
 cdef class Waiter:
     # A pending request. The driver holds a reference from submission until `done`.
     cdef public uint64_t deadline_us    # CLOCK_BOOTTIME
+    cdef public uint64_t expires_ms     # replicated time, or 0; see node/deadlines.pxd
     cdef uint64_t begun_us              # when it was received; 0: set by the first step to see it
     cdef uint64_t sequence              # of the write in this node's session; 0: not proposed yet
     cdef bint sent                      # sent to a leader, which has not rejected it

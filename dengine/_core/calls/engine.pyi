@@ -1,4 +1,5 @@
 import asyncio
+from contextvars import ContextVar
 from typing import Literal, TypeVar, overload
 
 from dengine._core.node.driver import Driver
@@ -8,6 +9,9 @@ from dengine._model.types import Bytes, Entry, Write
 
 T = TypeVar("T")
 Consistency = Literal["linearizable", "lease", "eventual"]
+
+write_expires_ms: ContextVar[int]
+"""The deadline of this task's writes with an Idempotency-Key, in replicated time; 0 for none."""
 
 def upgrade_cluster(engine: EngineBase, timeout: float | None = None) -> asyncio.Future[int]:
     """Raise the cluster version to the highest that this release supports. Return a future.

@@ -15,7 +15,8 @@ from dengine._core.calls.arguments cimport microseconds, parse_policy
 from dengine._core.calls.future cimport done_future, pending_future
 from dengine._core.calls.writes cimport check_fork
 from dengine._core.node.queue cimport Queue, newest
-from dengine._core.store.command cimport DELETE, DELETE_IF, GET, TXN, UPGRADE, encode_upgrade, text
+from dengine._core.store.command cimport (DELETE, DELETE_IF, GET, TXN, UPGRADE, encode_upgrade,
+                                          has_key, text)
 from dengine._core.store.kv cimport KV, Lookup, Pin, value_of
 from dengine._core.store.txn cimport evaluate, is_read_only
 from dengine._core.store.versions cimport LARGE_COMMANDS_VERSION
@@ -27,7 +28,10 @@ from dengine._model.outcomes import conflict, failure, names_by_status
 from dengine._model.types import Entry
 from dengine.errors import ClosedError, Error
 
+from contextvars import ContextVar
 from threading import Lock
+
+write_expires_ms = ContextVar("write_expires_ms", default=0)
 
 
 cdef extern from "Python.h":
@@ -314,6 +318,8 @@ cdef class EngineBase(WriteCalls):
     cdef object begin(self, AsyncCall call, object timeout):
         cdef uint64_t timeout_us = self.timeout_us if timeout is None else microseconds(timeout)
         self.check()
+        if call.command is not None and has_key(PyBytes_AS_STRING(call.command)):
+            call.expires_ms = write_expires_ms.get()
         call.mailbox = self.mailbox()
         call.future = pending_future(call.mailbox.loop_state)
         self.submit(call, timeout_us)

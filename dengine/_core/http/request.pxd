@@ -47,6 +47,7 @@ ctypedef struct Request:
     bint has_connection
     bint has_upgrade
     uint32_t keyed              # number of Idempotency-Key headers
+    uint64_t expires_ms         # Dengine-Deadline; 0: none; UINT64_MAX: invalid
     bint expects                # Expect: 100-continue
     bint partial                # Content-Range
     bint compressed             # Content-Encoding other than identity

@@ -273,6 +273,8 @@ cdef class RequestReader:
         elif unlikely(r.keyed and r.kind != GET_KEY and not r.handled
                       and (r.keyed > 1 or not is_idempotency_key(self.idempotency))):
             r.problem = BAD_IDEMPOTENCY
+        elif unlikely(r.expires_ms == UINT64_MAX):
+            self.set_problem(BAD_REQUEST, "Dengine-Deadline must be the number from GET /limits")
         elif self.key is not None and <size_t>PyBytes_GET_SIZE(self.key) > self.limits.key_bytes:
             self.check_sizes(PyBytes_GET_SIZE(self.key), 0)
         if unlikely(r.expects):
@@ -603,7 +605,9 @@ cdef int parse_header(Request *r, bytes name, bytes value) except -1:
             r.keyed += 1
             return IDEMPOTENCY_KEY
     elif n == 16:
-        if strncasecmp(p, b"content-encoding", 16) == 0:
+        if strncasecmp(p, b"dengine-deadline", 16) == 0:
+            r.expires_ms = number(PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value)) or UINT64_MAX
+        elif strncasecmp(p, b"content-encoding", 16) == 0:
             r.compressed = r.compressed or not equals_word(value, b"identity")
         elif strncasecmp(p, b"proxy-connection", 16) == 0:
             r.has_connection = True         # the parser honors it like Connection

@@ -46,6 +46,7 @@ cdef class Slot(Waiter):
     cdef LargeResponse large    # replaces `response`; the slot stays first until it is written
     cdef object hold            # counts the value of `large` in the server's `memory`
     cdef ResponseWriter writer  # for a Python handler (`command` is the request body); else None
+    cdef uint64_t client_expires_ms     # its Dengine-Deadline, or 0
     cdef bint fenced            # a write with a fencing token
     # With a guard: the Authorization header, and the token records at the last permission check.
     # Writes then also have `key` set.
@@ -100,6 +101,8 @@ cdef class Connection(RequestSink):
     # The request being read was sent after this sweep. For a client that does not pipeline, this
     # is when it got its last response or connected.
     cdef uint64_t sent_after
+    cdef uint64_t sent_after_ms         # the same moment, in this node's replicated time
+    cdef uint64_t responded_ms          # that time at the latest response
     cdef uint64_t read_paused_at        # sweep count at which reading was paused
     cdef bint backlogged        # incoming data may have been waiting since then
     cdef bytes tail             # received data, parsed up to `tail_at`; None if there is none
@@ -186,6 +189,7 @@ cdef class HttpServer:
     cdef object grace           # timer for the grace period
     cdef bint grace_over        # the grace period has ended; idle connections are closed
     cdef uint64_t request_timeout_us
+    cdef uint64_t expires_after_ms      # the same as `late_us`, after `sent_after_ms`
     cdef uint64_t late_us       # deadline after `sent_after` for writes with an Idempotency-Key
     cdef uint64_t idle_sweeps
     cdef uint64_t header_sweeps

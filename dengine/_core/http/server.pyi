@@ -41,6 +41,10 @@ class ResponseWriter:
         """Whether a write with an Idempotency-Key may be too old to be recognized as a retry."""
 
     @property
+    def expires_ms(self) -> int:
+        """The replicated time from which such a write must not be proposed, or 0."""
+
+    @property
     def peer(self) -> str:
         """The client's address as seen by this node."""
 
@@ -121,6 +125,7 @@ class HttpServer:
         max_value_bytes: int = 1_048_576,
         waiting_bytes: int = 67_108_864,
         late_ms: int = 18_000,
+        expires_after_ms: int = ...,
         grace_ms: int = 1000,
         names: Set[str] = frozenset(),
         guard: Guard | None = None,

@@ -39,7 +39,7 @@ from dengine._core.store.command cimport DELETE, GET, KEYED, PUT, TXN
 from dengine._core.http.access import UNRESTRICTED
 from dengine._core.http.response import head_of, title
 from dengine._core.http.tasks import Tasks
-from dengine._model.outcomes import OUTCOMES
+from dengine._model.outcomes import DEADLINE_PASSED, OUTCOMES
 from dengine._system.backend import PORTABLE
 
 cdef extern from "<sys/ioctl.h>" nogil:
@@ -117,6 +117,10 @@ cdef class ResponseWriter:
             return True
         # The handler's write has a timeout of its own, so leave it some time to be proposed.
         return now_us() + self.slot.connection.server.late_us // 16 > late_at(self.slot.connection)
+
+    @property
+    def expires_ms(self) -> int:
+        return 0 if self.slot is None else expires_ms(self.slot)
 
     def write(self, bytes data not None):
         cdef Connection connection
@@ -261,6 +265,29 @@ cdef inline uint64_t late_at(Connection connection) noexcept:
     return server.began_us + connection.sent_after * server.sweep_us + server.late_us
 
 
+cdef inline uint64_t replicated_ms(HttpServer server) noexcept:
+    return 0 if server.core is None else server.core.state.clock.now_ms
+
+
+cdef uint64_t expires_ms(Slot slot) noexcept:
+    """A single node needs only `late_at`, since its replicated time comes from its own clock."""
+    cdef HttpServer server = slot.connection.server
+    cdef uint64_t own = slot.connection.sent_after_ms + server.expires_after_ms
+    if server.core is None or server.core.single_node:
+        return slot.client_expires_ms
+    return min(own, slot.client_expires_ms or own)
+
+
+cdef int refuse_expired(Connection connection, Slot slot) except -1:
+    """Clients recognize the detail, and get a new deadline if that is safe."""
+    cdef Out *out = &connection.server.out
+    cdef size_t before = out.size
+    if slot.writer is not None:
+        abandon(slot)
+    return connection.complete(
+        slot, put_explained(out, slot.shape, NOT_PROPOSED, DEADLINE_PASSED), before)
+
+
 cdef int abandon(Slot slot) except -1:
     """Cancel the slot's handler. The slot may hold the last reference to the writer."""
     cdef ResponseWriter writer = slot.writer
@@ -282,6 +309,8 @@ cdef class Connection(RequestSink):
         self.reader.find = server.find
         server.update_clock()
         self.since = self.sent_after = server.sweeps   # a TLS handshake may precede connection_made
+        if server.driver is not None:
+            self.responded_ms = server.driver.requests.deadlines.connected_ms()
         self.reading = True
 
     # ------------------------------------------------------------------ event loop callbacks
@@ -340,6 +369,7 @@ cdef class Connection(RequestSink):
             self.backlogged = False
             if likely(self.reader.phase == IDLE):
                 self.sent_after = self.since
+                self.sent_after_ms = self.responded_ms
         self.tail = data if likely(self.tail is None) else self.tail[self.tail_at:] + data
         self.tail_at = 0
         self.process()
@@ -363,6 +393,7 @@ cdef class Connection(RequestSink):
     def resume_writing(self):
         self.paused = False
         self.since = self.server.sweeps
+        self.responded_ms = replicated_ms(self.server)
         if unlikely(self.first is not None and self.first.writer is not None):
             self.first.writer.resume()
         self.process()
@@ -596,6 +627,7 @@ cdef class Connection(RequestSink):
         slot.connection = self
         slot.kind = self.reader.request.kind
         slot.shape = self.reader.request.shape
+        slot.client_expires_ms = self.reader.request.expires_ms
         slot.state = state
         if unlikely(self.server.guard is not None):
             slot.authorization = self.reader.auth.authorization
@@ -650,9 +682,12 @@ cdef class Connection(RequestSink):
         slot.state = RUNNING
         if slot.op != GET:
             self.reader.pending_bytes[0] -= PyBytes_GET_SIZE(slot.command)
+            if unlikely(0 < slot.client_expires_ms <= replicated_ms(server)):
+                return refuse_expired(self, slot)
             if unlikely(slot.op == HANDLED):
                 return slot.writer.begin(server.tasks)
             if PyBytes_AS_STRING(slot.command)[0] & KEYED:
+                slot.expires_ms = expires_ms(slot)
                 slot.deadline_us = self.deadline(slot)
                 if unlikely(slot.deadline_us <= now):
                     return self.finish(slot, NOT_PROPOSED, 0)
@@ -843,6 +878,7 @@ cdef class Connection(RequestSink):
         if response is None:
             return 0
         self.since = self.server.sweeps
+        self.responded_ms = replicated_ms(self.server)
         self.transport.write(response)
         return 1
 
@@ -971,8 +1007,8 @@ cdef class HttpServer:
             uint32_t max_line_bytes=16384, uint32_t max_header_bytes=32768,
             size_t max_body_bytes=1572864, size_t max_key_bytes=4096,
             size_t max_value_bytes=1 << 20, size_t waiting_bytes=1 << 26,
-            uint64_t late_ms=18000, uint32_t grace_ms=1000, object names=frozenset(),
-            Guard guard=None, object trace=None, object memory=None):
+            uint64_t late_ms=18000, uint64_t expires_after_ms=19500, uint32_t grace_ms=1000,
+            object names=frozenset(), Guard guard=None, object trace=None, object memory=None):
         cdef uint64_t sweep_ms = max(
             <uint64_t>10, min(<uint64_t>1000, header_timeout_ms // 8, idle_timeout_ms // 8))
         if guard is not None:                   # end watches soon after a token is revoked
@@ -998,6 +1034,7 @@ cdef class HttpServer:
         self.traces = []
         self.request_timeout_us = request_timeout_us
         self.late_us = late_ms * 1000
+        self.expires_after_ms = expires_after_ms
         self.grace_s = grace_ms / 1000.0
         self.names = names
         self.guard = guard

@@ -104,5 +104,6 @@ cdef class Core:
     # Return whether the slot's main connection leads to the leader that this node followed last.
     # A node of another cluster can have the same id, and take the slot while the leader is away.
     cdef bint is_leader_link(self, int slot) noexcept
+    cdef int leader_slot(self) noexcept                         # -1: no connection to a leader
     # Return the latest start of this directory that the slot has seen, or zeros.
     cdef Start latest_start(self, int slot, uint64_t incarnation) noexcept

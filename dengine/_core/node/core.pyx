@@ -6,6 +6,7 @@ from dengine._core.base.interfaces cimport (EVENTUAL, LEASE, LINEARIZABLE, NOT_P
                                             NOT_UPGRADED, UNAVAILABLE, UNKNOWN, unlikely)
 from dengine._core.raft.members cimport slot_in
 from dengine._core.raft.messages cimport LEADER
+from dengine._core.raft.quorum cimport slot_of
 from dengine._core.raft.wire cimport Outbox
 from dengine._core.store.clock cimport TICK_US, Clock
 from dengine._core.store.leases cimport Leases, next_deadline_ms
@@ -116,6 +117,12 @@ cdef class Core:
 
     cdef bint is_leader_link(self, int slot) noexcept:
         return self.contacts[slot].up and self.contacts[slot].incarnation == self.leader_incarnation
+
+    cdef int leader_slot(self) noexcept:
+        cdef int slot = -1
+        if self.raft.leader and self.raft.role != LEADER:
+            slot = slot_of(&self.raft.config, self.raft.leader)
+        return slot if slot >= 0 and self.is_leader_link(slot) else -1
 
 
 cdef inline void update(uint64_t *word, uint64_t value) noexcept:

@@ -118,6 +118,8 @@ cdef class Driver:
                 if unlikely(may_need_snapshot(core, now)):
                     self.snapshot_if_due(now)
                 more |= self.release_reads()    # 6, with deliver_results
+                if not core.single_node:
+                    more |= self.requests.deadlines.end_step(now)
                 if core.members.count > 1:
                     self.flush_links()
                 more |= self.has_deferred_work(now)

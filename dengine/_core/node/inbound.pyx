@@ -322,6 +322,7 @@ cdef object on_append(Driver driver, int slot, const Frame *f, uint64_t now):
         m.flags |= DIVERGED
     if m.term >= core.raft.term:
         core.leader_incarnation = core.contacts[slot].incarnation
+        driver.requests.deadlines.on_append(m.term, core.contacts[slot].number, m.commit)
         drop_if_full(driver, &m, size, now)
     core.raft.step(&m, now)
     append_accepted(driver, records, &m)

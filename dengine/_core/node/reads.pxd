@@ -39,6 +39,7 @@ cdef class Reads:
     cdef Group *open_group[3]   # not yet sent, for LINEARIZABLE, LEASE and RENEWAL
 
     cdef int add(self, Waiter waiter) except -1
+    cdef uint64_t new_ticket(self) noexcept
     cdef void close_groups(self) noexcept                       # later reads start new groups
     cdef void granted(self, uint64_t ticket, uint64_t index) noexcept
     cdef void refused(self, uint64_t ticket) noexcept           # mark for retry

@@ -52,11 +52,14 @@ cdef class Reads:
         cdef Group *g = <Group *>calloc(1, sizeof(Group))
         if g == NULL:
             raise MemoryError
-        self.ticket = (self.ticket + 1) % (<uint64_t>1 << TICKET_BITS)
-        g.ticket = self.ticket
+        g.ticket = self.new_ticket()
         self.groups[self.count] = g
         self.count += 1
         return g
+
+    cdef uint64_t new_ticket(self) noexcept:
+        self.ticket = (self.ticket + 1) % (<uint64_t>1 << TICKET_BITS)
+        return self.ticket
 
     cdef void close_groups(self) noexcept:
         self.open_group[LINEARIZABLE_READS] = NULL

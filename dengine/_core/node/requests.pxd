@@ -7,6 +7,7 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from dengine._core.base.interfaces cimport Waiter
 from dengine._core.node.cluster_version cimport ClusterVersion
 from dengine._core.node.core cimport Core
+from dengine._core.node.deadlines cimport Deadlines
 from dengine._core.node.queue cimport Queue
 from dengine._core.node.reads cimport Group
 from dengine._core.node.renewals cimport Renewals
@@ -32,6 +33,7 @@ cdef class Requests:
     # Writes that wait for a leader, a session, free space or a higher cluster version, in order.
     cdef Queue backlog
     cdef readonly ClusterVersion cluster_version
+    cdef readonly Deadlines deadlines
     cdef size_t backlog_bytes               # total size of the commands in the backlog
     cdef public size_t value_bytes          # maximum value size
     cdef size_t waiting_writes              # limits: backlog length, backlog bytes, pending reads
@@ -96,6 +98,8 @@ cdef class Requests:
     cdef int replay_results(self, uint64_t now_us) except -1
     cdef inline int admit(self, Waiter waiter) noexcept
     cdef bint has_next(self) noexcept
+    cdef bint has_resend(self) noexcept
+    cdef int end_late_writes(self) except -1
     cdef int propose_own(self, uint64_t now_us) except -1
     cdef bint is_fast_path(self) noexcept
     cdef int check_space(self) except -1

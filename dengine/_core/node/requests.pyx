@@ -18,7 +18,6 @@ from dengine._core.node.queue cimport front, oldest, pop, push, queue_free
 from dengine._core.node.reads cimport TICKET_BITS
 from dengine._core.node.renewals cimport MAX_PENDING_IDS, RenewalRequest
 from dengine._core.raft.messages cimport LEADER
-from dengine._core.raft.quorum cimport slot_of
 from dengine._core.raft.wire cimport (FRAME_ENTRIES, FRAME_FORWARD, FRAME_GRANTED, FRAME_READ,
                                       FRAME_RENEW, LEASE_READ, Outbox)
 from dengine._core.store.clock cimport MAX_TICK_US, Clock
@@ -54,6 +53,7 @@ cdef class Requests:
         self.value_bytes = MAX_VALUE
         self.max_results = V4_MAX_RESULTS
         self.cluster_version = ClusterVersion(core)
+        self.deadlines = Deadlines(core)
 
     def __dealloc__(self):
         queue_free(&self.inbox)
@@ -118,6 +118,8 @@ cdef class Requests:
             return self.core.results.add_status(waiter, NOT_PROPOSED)
         if keyed and self.replay_result(waiter):
             return 0
+        if keyed and unlikely(self.deadlines.is_late(waiter)):
+            return self.core.results.add_status(waiter, NOT_PROPOSED)
         if unlikely(self.backlog.count >= self.waiting_writes
                     or self.backlog_bytes >= self.waiting_bytes
                     or (n > V2_MAX_COMMAND and self.backlog_bytes       # keep space for small ones
@@ -238,14 +240,21 @@ cdef class Requests:
     cdef bint has_next(self) noexcept:
         """Return whether the oldest write in the backlog may be sent to a leader."""
         return (self.backlog.count != 0 and self.core.writes.has_room()
-                and (<Waiter>front(&self.backlog)).min_version <= self.core.state.cluster_version)
+                and (<Waiter>front(&self.backlog)).min_version <= self.core.state.cluster_version
+                and may_send(self, front(&self.backlog)))
+
+    cdef bint has_resend(self) noexcept:
+        """Return whether the oldest write that the current leader lacks may be sent to it."""
+        cdef Core core = self.core
+        return core.writes.has_unsent() and may_send(self, core.writes.waiting(core.writes.unsent))
 
     cdef bint has_work(self, uint64_t now_us) noexcept:
         cdef Core core = self.core
         return (self.has_next() and self.may_propose(now_us) and core.prealloc.stalled_us == 0
                 and not core.prealloc.full and not has_piled_up(core)
-                and not (core.raft.role == LEADER and (core.writes.has_unsent()
-                                                       or admit_next_key(self) == WAITING)))
+                and not (core.writes.has_unsent()
+                         and (core.raft.role == LEADER or not self.has_resend()))
+                and not (core.raft.role == LEADER and admit_next_key(self) == WAITING))
 
     cdef int expire(self, uint64_t now_us) except -1:
         cdef Core core = self.core
@@ -257,15 +266,27 @@ cdef class Requests:
         if unlikely(core.unavailable is not None):
             self.end_deadlines()
         self.replay_results(now_us)
+        self.end_late_writes()
         core.writes.expire(now_us, UNKNOWN, core.results)
         if core.reads.count:
             core.reads.expire(now_us, UNAVAILABLE, core.results)
         for _ in range(self.backlog.count):
             waiter = pop(&self.backlog)
-            if waiter.deadline_us > now_us:
+            if waiter.deadline_us > now_us and not self.deadlines.is_late(waiter):
                 push(&self.backlog, waiter)
             else:
                 self.refuse(waiter, NOT_PROPOSED)
+        return 0
+
+    cdef int end_late_writes(self) except -1:
+        """Let the writes expire now that would have to be resent, and are too late for that."""
+        cdef uint64_t sequence
+        cdef PyObject *write
+        for sequence in range(max(self.core.writes.unsent, self.core.writes.floor),
+                              self.core.writes.next):
+            write = self.core.writes.waiting(sequence)
+            if write != NULL and self.deadlines.is_late(<Waiter>write):
+                (<Waiter>write).deadline_us = 0
         return 0
 
     cdef int end_deadlines(self) except -1:
@@ -414,11 +435,7 @@ cdef class Requests:
         return self.leader_slot(now_us) >= 0
 
     cdef int leader_slot(self, uint64_t now_us) noexcept:
-        cdef Core core = self.core
-        cdef int slot = -1
-        if core.raft.leader and core.raft.role != LEADER and now_us >= self.retry_at_us:
-            slot = slot_of(&core.raft.config, core.raft.leader)
-        return slot if slot >= 0 and core.is_leader_link(slot) else -1
+        return self.core.leader_slot() if now_us >= self.retry_at_us else -1
 
     cdef int propose_backlog(self, uint64_t now_us) except -1:
         """Send pending writes to the current leader, starting with those sent to an earlier one."""
@@ -432,7 +449,7 @@ cdef class Requests:
             return self.propose_own(now_us)
         slot = self.leader_slot(now_us)
         self.resend_if_needed(core.contacts[slot].number)
-        while core.writes.has_unsent() or self.has_next():
+        while can_forward(self):
             self.forward_some(slot)
         return 0
 
@@ -443,6 +460,8 @@ cdef class Requests:
         cdef PyObject *waiter
         cdef int status
         while unlikely(core.writes.unsent != core.writes.next) and core.writes.has_unsent():
+            if not self.has_resend():
+                break
             waiter = core.writes.waiting(core.writes.unsent)
             prepare_clock(self, waiter, now_us)
             if self.fits((<Waiter>waiter).command):
@@ -559,13 +578,8 @@ cdef class Requests:
         box.begin(FRAME_FORWARD, 0, core.raft.term)
         at = box.size
         box.put_u32(0)
-        while size < FRAME_ENTRIES:
-            if core.writes.has_unsent():
-                waiter = core.writes.next_unsent()
-            elif self.has_next():
-                waiter = self.take_next()
-            else:
-                break
+        while size < FRAME_ENTRIES and can_forward(self):
+            waiter = core.writes.next_unsent() if core.writes.has_unsent() else self.take_next()
             box.put_u32(<uint32_t>PyBytes_GET_SIZE(waiter.command))
             box.put(PyBytes_AS_STRING(waiter.command), PyBytes_GET_SIZE(waiter.command))
             size += sizeof(uint32_t) + PyBytes_GET_SIZE(waiter.command)
@@ -703,6 +717,15 @@ cdef void end_deadline(PyObject *waiter) noexcept:
 
 cdef inline bint is_keyed(Waiter write) noexcept:
     return has_key(PyBytes_AS_STRING(write.command))
+
+
+cdef inline bint may_send(Requests self, PyObject *write) noexcept:
+    return (<Waiter>write).expires_ms == 0 or self.deadlines.may_send(<Waiter>write)
+
+
+cdef inline bint can_forward(Requests self) noexcept:
+    """Writes keep their order, so new ones wait behind those that must be resent."""
+    return self.has_resend() if self.core.writes.has_unsent() else self.has_next()
 
 
 cdef inline int prepare_clock(Requests self, PyObject *write, uint64_t now_us) except -1:

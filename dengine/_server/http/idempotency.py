@@ -8,9 +8,9 @@ shipped clients and proxy configurations, the delays are bounded as follows:
 
       an attempt leaves the client, then the proxy             CLIENT + PROXY   16 + 14 s
     + the node accepts the connection                          HANDSHAKE              3 s
-    + the node starts the write, or rejects it                 late                  18 s
+    + the node sends the write on, or rejects it               late + TICK     18 + 1.5 s
     + the write reaches the leader                             LINK                   2 s
-    = 53 s, while results are retained for                     retention             55 s
+    = 54.5 s, while results are retained for                   retention             55 s
 
 A node cannot see a request's age, but it knows that the request is younger than the previous
 response on its connection. `late` is measured from that response, regardless of when and in how
@@ -18,10 +18,13 @@ many pieces the request is read. Idle connections are closed after the shorter t
 a client is never rejected merely for pausing. Both are fractions of the retention; if you shorten
 it, also shorten the client and proxy timeouts.
 
-A node that was itself paused deals with the data left in its sockets (Requests.after_pause). A
-client that abandons a request to a proxy resets the connection (SO_LINGER of 0 s), so that nothing
-stays in its own kernel. During a connection flood that triggers SYN cookies, a handshake may take
-two minutes.
+A node measures `late` by its own clock, and also by replicated time, in case its machine was paused
+(_core/node/deadlines.pxd). No node can see that a proxy or a client was paused, so the Python
+clients send a deadline of their own (client/_deadline.py).
+
+A client that abandons a request to a proxy resets the connection (SO_LINGER of 0 s), so that
+nothing stays in its own kernel. During a connection flood that triggers SYN cookies, a handshake
+may take two minutes.
 """
 
 from typing import NamedTuple
@@ -31,6 +34,7 @@ PROXY_MS = 14_000  # the same for a proxy
 LINK_MS = 2_000  # a silent peer connection is dropped within this time
 HANDSHAKES = 1  # SYN-ACK retries, so that a half-open connection expires after 3 s
 HANDSHAKE_MS = 3_000
+TICK_MS = 1_500  # by which the replicated time of a healthy node can be behind
 
 
 class Timeouts(NamedTuple):
@@ -43,3 +47,8 @@ class Timeouts(NamedTuple):
 def safe_timeouts(idle_timeout_ms: int, retention_ms: int) -> Timeouts:
     """Return timeouts that are safe for the given retention of results."""
     return Timeouts(min(idle_timeout_ms, retention_ms * 28 // 100), retention_ms * 33 // 100)
+
+
+def deadline_times(retention_ms: int) -> tuple[int, int]:
+    """Return how long a client's deadline is valid, and for how long new writes may use it."""
+    return retention_ms * 3 // 4, retention_ms // 5

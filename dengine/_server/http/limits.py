@@ -1,4 +1,4 @@
-"""GET /limits: the size limits for writes to this node."""
+"""GET /limits: the size limits for writes to this node, and a deadline for them."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import msgspec
 
 from dengine._core.node import status
 from dengine._server.http.handler import Request, Response
+from dengine._server.http.idempotency import deadline_times
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
@@ -28,7 +29,7 @@ class NodeLimits(msgspec.Struct):
 
 
 class Limits:
-    """Handler for GET /limits. Clients call it before growing a batch beyond the default limits."""
+    """Handler for GET /limits. Clients call it for a deadline, and before they grow a batch."""
 
     def __init__(self, engine: EngineBase, config: Config) -> None:
         self.engine = engine
@@ -43,6 +44,8 @@ class Limits:
             state["level"],
             self.config.raft.read_consistency.default_consistency,
         )
-        return Response(
-            msgspec.json.encode(limits), headers={"Dengine-Revision": str(state["revision"])}
-        )
+        headers = {"Dengine-Revision": str(state["revision"])}
+        if (now_ms := self.engine._driver.requests.deadlines.current_ms()) is not None:
+            valid_ms, reuse_ms = deadline_times(self.config.http.idempotency_retention_ms)
+            headers["Dengine-Deadline"] = f"{now_ms + valid_ms}; max-age={reuse_ms // 1000}"
+        return Response(msgspec.json.encode(limits), headers=headers)

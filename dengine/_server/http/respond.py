@@ -7,6 +7,7 @@ from contextlib import aclosing
 from inspect import isawaitable
 from types import CoroutineType
 
+from dengine._core.calls.engine import write_expires_ms
 from dengine._core.http.response import Problem, head_of
 from dengine._core.http.server import ResponseWriter
 from dengine._server.http.handler import (
@@ -44,8 +45,10 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
     current.set(hold := Hold())
     try:
         writes = request.method not in ("GET", "HEAD")
+        if is_keyed := writes and "idempotency-key" in request.headers:
+            write_expires_ms.set(writer.expires_ms)
         while True:  # as in `Hold.run`, which would add two coroutines to every request
-            if writes and "idempotency-key" in request.headers and writer.is_late:
+            if is_keyed and writer.is_late:
                 return writer.send_problem(Problem.PROPOSED_NOTHING)  # see idempotency.py
             try:
                 response = handler(request)

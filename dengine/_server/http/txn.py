@@ -10,7 +10,7 @@ from urllib.parse import parse_qs
 from msgspec.json import encode
 
 from dengine._core.calls import writes
-from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.engine import EngineBase, write_expires_ms
 from dengine._core.calls.writes import TxnResult, Write
 from dengine._core.http.access import UNRESTRICTED
 from dengine._core.http.body import without_bom
@@ -39,6 +39,7 @@ from dengine._server.http.handler import (
 )
 from dengine._server.http.ranges import number, text_of
 from dengine._server.response_memory import current_hold, reserve_results
+from dengine._system.clock import monotonic
 from dengine.errors import Error, RequestError, TooLargeError
 
 if TYPE_CHECKING:
@@ -107,6 +108,7 @@ class Deletions:
 
     async def __call__(self, request: Request) -> Response:
         revisions: list[int] = []  # of the commits so far
+        started, expires_ms = monotonic(), write_expires_ms.get()
 
         async def delete(count: int) -> int:
             command = build_delete_range(
@@ -114,6 +116,8 @@ class Deletions:
             )
             result = await commit(self.engine, request, command, len(revisions))
             revisions.append(result.revision)
+            if expires_ms:  # a large range takes long, but a pause of the machine must still count
+                write_expires_ms.set(expires_ms + int((monotonic() - started) * 1000))
             return result.number
 
         try:

@@ -56,6 +56,8 @@ class Request(Generic[T]):
     needs_results: bool = False  # a transaction; a deduplicated attempt has none
     reads_only: bool = False  # although it is a POST
     is_eventual: bool = False  # its query asks for eventual consistency; see LeaderSearch.before
+    deadline: str | None = None  # the header of all attempts, once it is chosen; see _deadline.py
+    may_renew: bool = True  # it may get another deadline
 
     _replace = replace
 
@@ -67,7 +69,7 @@ class Request(Generic[T]):
         """Return the bytes to send to `host`, with extra `headers` that each end in CRLF."""
         head = (
             f"{self.method} {self.path} HTTP/1.1\r\nHost: {host}\r\n"
-            f"Accept-Encoding: identity\r\n{headers}{self.headers}\r\n"
+            f"Accept-Encoding: identity\r\n{headers}{self.headers}{self.deadline or ''}\r\n"
         )
         return head.encode() + self.body
 
