@@ -50,13 +50,15 @@ class LateWrites:
         c.count("late: paused node")
         others = [each for each in self.members if each != node]
         expires_ms = c.time(node) + self.allowed_ms  # on the connections that are open now
-        for other in others:  # they close the silent connections
+        for other in others:
             c.cut(node, other)
         self.attempt(node, b"forwarded", expires_ms)
         c.run_for(MS)
         self.attempt(node, b"inbox", expires_ms)
         c.pause_machine(node)
         c.run_for(3 * SECOND)
+        for other in others:  # they close silent connections, even if the cut has healed
+            c.disconnect(other, node)
         self.overwrite(others, *PLACES)
         self.wait(others, delay_us)
         c.heal()
