@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import decimal
 import time
 import weakref
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -52,8 +53,10 @@ T = TypeVar("T")
 class AsyncRunner:
     """Runs the machines of one Engine in the event loop in which it was created."""
 
-    def __init__(self, machines: Mapping[str, Machine]) -> None:
+    def __init__(self, machines: Mapping[str, Machine], node_has_thread: bool = False) -> None:
         self.runner = Runner(machines)
+        if node_has_thread:  # releases up to 0.7 ran its commands in that thread's context
+            self.runner.decimal_context = decimal.Context()
         self.runner.wake = self.schedule_step
         self.versions = self.runner.versions
         self.loop = asyncio.get_running_loop()

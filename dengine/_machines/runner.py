@@ -30,7 +30,14 @@ from dengine._core.calls.machine_loop import (
 from dengine._core.calls.machines import build_command
 from dengine._machines.base import ENCODER, Machine
 from dengine._machines.command_results import Outcome, describe, for_caller
-from dengine._machines.state import KEEP_OLD_CODE, MachineSet, SavedState, ignore, label
+from dengine._machines.state import (
+    KEEP_OLD_CODE,
+    MachineSet,
+    SavedState,
+    ignore,
+    label,
+    with_decimal_context,
+)
 from dengine._machines.verdicts import CONFIRM, OUTCOMES, VOTE, StateAfter, Verdicts
 from dengine._model.interrupts import pass_interrupt
 from dengine._system import fork
@@ -148,6 +155,7 @@ class Runner(MachineSet):
         """The last command that has an outcome on this node, which a missing one has not."""
         return self.number - 1 if self.missing else self.number
 
+    @with_decimal_context
     def run(self, machine_log: MachineLog, until: float, awaited: Container[int]) -> bool:
         """Run queued commands until the monotonic time `until`. Return whether work remains.
 

@@ -15,6 +15,7 @@ import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
+from copy import copy as shallow_copy
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
@@ -76,6 +77,8 @@ PLAIN = frozenset(
         re.Pattern,
     )
 )
+CONTAINERS = (list, dict, deque)  # the mutable ones that can be part of a cycle
+SAVE_ERRORS = (TypeError, ValueError, AttributeError, RecursionError, pickle.PickleError)
 TEXT = (PurePath, IPv4Address, IPv4Network, IPv6Address, IPv6Network)
 PYDANTIC_TYPES = ("pydantic.types", "pydantic.networks")  # such as ByteSize and NameEmail
 
@@ -363,6 +366,55 @@ class Canonical(ByName):
         return None
 
 
+class Numbered(Canonical):
+    """Canonical for data with cycles: a mutable object is written once, and then as its number."""
+
+    def __init__(self, out: io.BytesIO) -> None:
+        super().__init__(out, PROTOCOL)
+        self.fast = True
+        self.visited: dict[int, tuple[int, object]] = {}  # by id; with the object, to keep that
+
+    def persistent_id(self, value: object) -> object:
+        if id(value) in self.visited:
+            number, _ = self.visited[id(value)]
+            return number
+        kind: type = type(value)
+        if is_mutable(kind):
+            self.visited[id(value)] = len(self.visited), value
+        return super().persistent_id(value)
+
+
+class Linked(ByName):
+    """Pickles data with cycles. An object can be referred to only once it exists."""
+
+    def reducer_override(self, value: Any) -> Any:
+        kind: type = type(value)
+        reduced = super().reducer_override(value)
+        if (names := field_names(kind)) is None:
+            return reduced
+        _, (_, values) = reduced
+        if is_model(kind):  # it copies these when it is built, so they must be complete by then
+            values[MODEL] = tuple(map(shallow_copy, values[MODEL]))
+        if not (is_dataclass_or_attrs(kind) and is_mutable(kind)) or with_setters(kind):
+            return reduced
+        first = [name for name in names if isinstance(values.get(name), (str, bytes, int, UUID))]
+        fields = {name: values.pop(name) for name in (*first, UNSET) if name in values}  # for hash
+        needs_setattr = hasattr(kind, "__slots__") and not hasattr(kind, "__setstate__")
+        return record, (kind, fields), (None, values) if needs_setattr else values
+
+
+@cache
+def is_mutable(kind: Any) -> bool:
+    """Return whether this is a container, or a record that is not frozen."""
+    if field_names(kind) is None or issubclass(kind, tuple):
+        return issubclass(kind, CONTAINERS)
+    if is_model(kind):
+        return not kind.model_config.get("frozen")
+    if hasattr(kind, "__attrs_attrs__"):
+        return "frozen" not in kind.__setattr__.__name__
+    return not (getattr(kind, "__struct_config__", None) or kind.__dataclass_params__).frozen
+
+
 class Restricted(pickle.Unpickler):
     """An unpickler that resolves only plain data classes and imports nothing."""
 
@@ -385,21 +437,48 @@ def canonical(value: object) -> bytes:
     return out.getvalue()
 
 
+def digest_of(attributes: dict[str, object], with_cycles: bool) -> bytes:
+    """Hash the attributes. Raise CycleError, or TypeError if one is not plain data."""
+    out = io.BytesIO()
+    numbered = Numbered(out)
+    for name, value in sorted(attributes.items()):
+        try:
+            if with_cycles:
+                numbered.dump((name, value))
+            else:
+                out.write(canonical((name, value)))
+        except SAVE_ERRORS as error:
+            if isinstance(error, (ValueError, RecursionError)) and not with_cycles:
+                raise CycleError from None
+            raise TypeError(f"the attribute {name} cannot be saved: {error}") from None
+    return blake2b(out.getvalue(), DIGEST)
+
+
+class CycleError(Exception):
+    """The data refers to itself, or is nested very deeply."""
+
+
+def dump_linked(attributes: dict[str, object], out: io.BytesIO) -> None:
+    """Write data with cycles, and read it back, since a half-built record can lose fields."""
+    out.write(digest := digest_of(attributes, with_cycles=True))
+    with suppress(*SAVE_ERRORS):
+        Linked(out, PROTOCOL).dump(attributes)
+        if digest_of(loads(out.getvalue()), with_cycles=True) == digest:
+            return
+    raise TypeError("the attributes cannot be saved: they have a cycle that cannot be restored")
+
+
 def dumps(attributes: dict[str, object], initial: frozenset[str] = frozenset()) -> bytes:
     """Serialize the attributes. Raise TypeError, naming the attribute, if one is not plain data.
 
     The `initial` names that have been deleted follow in a second pickle, which 0.3 ignores.
     """
-    hashed = io.BytesIO()
-    for name, value in sorted(attributes.items()):
-        try:
-            hashed.write(canonical((name, value)))
-        except (TypeError, ValueError, AttributeError, RecursionError, pickle.PickleError) as error:
-            raise TypeError(f"the attribute {name} cannot be saved: {error}") from None
     out = io.BytesIO()
-    out.write(blake2b(hashed.getvalue(), DIGEST))
-    hashed.close()  # frees its memory
-    ByName(out, PROTOCOL).dump(attributes)
+    with suppress(CycleError):
+        out.write(digest_of(attributes, with_cycles=False))
+        ByName(out, PROTOCOL).dump(attributes)
+    if not out.tell():
+        dump_linked(attributes, out)
     if deleted := initial - attributes.keys():
         out.write(DELETED + pickle.dumps(sorted(deleted), PROTOCOL))
     return out.getvalue()

@@ -5,14 +5,16 @@
 
 from __future__ import annotations
 
+import decimal
 import logging
 import sys
 import time
 import traceback
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import wraps
 from reprlib import repr as shortened
-from typing import NamedTuple
+from typing import Any, NamedTuple, TypeVar, cast
 
 from dengine._core.calls.machine_loop import CommandContext
 from dengine._machines import serialization
@@ -40,6 +42,22 @@ log = logging.getLogger("dengine.machines")
 
 Handler = Callable[..., object]  # runs a command
 DecodeArguments = Callable[[bytes], Sequence[object]]
+F = TypeVar("F", bound=Callable[..., object])
+
+
+def with_decimal_context(method: F) -> F:
+    """Make a method of a MachineSet round in the same way, whichever thread or task calls it."""
+
+    @wraps(method)
+    def call(self: MachineSet, *args: Any) -> object:
+        callers = decimal.getcontext()
+        try:
+            decimal.setcontext(self.decimal_context)
+            return method(self, *args)
+        finally:
+            decimal.setcontext(callers)
+
+    return cast(F, call)
 
 
 class SavedState(NamedTuple):
@@ -78,6 +96,7 @@ class MachineSet:
             for method in self.methods[name].values():
                 if method.changes:
                     self.add_handlers(name, method)
+        self.decimal_context = decimal.getcontext().copy()
         self.cache = ResultCache()
         self.versions = Versions(self.methods)
         self.handlers[ANNOUNCE] = self.versions.record, DECODER.decode
@@ -120,6 +139,7 @@ class MachineSet:
             raise RequestError(f"there is no machine {name!r}; available: {known}")
 
     # ------------------------------------------------------------------------------- serialization
+    @with_decimal_context
     def dump(self) -> bytes:
         """Serialize all machines and their metadata."""
         saved = SavedState(
@@ -163,6 +183,7 @@ class MachineSet:
         digests = {name: saved.machines[name][: serialization.DIGEST] for name in automatic}
         return ENCODER.encode(saved._replace(machines=saved.machines | digests))
 
+    @with_decimal_context
     def load(self, state: bytes) -> None:
         """Replace the state. Raise FormatError if this program cannot load it.
 
@@ -216,6 +237,7 @@ class MachineSet:
             self.remember(result, ok=True)
         return result
 
+    @with_decimal_context
     def replay(self, number: int, command: bytes) -> None:
         """Run an earlier command again to rebuild the state."""
         self.context.number = number

@@ -207,7 +207,8 @@ class Engine(EngineBase, BaseEngine):
             if self._machines is not None:
                 from dengine._machines.async_runner import AsyncRunner  # lazy: rarely needed
 
-                self._runner = self._engine_thread.machines = AsyncRunner(self._machines)
+                self._runner = AsyncRunner(self._machines, self._own_thread)
+                self._engine_thread.machines = self._runner
             await self._engine_thread.start(self._own_thread)
             if self._runner is not None:
                 assert self._node is not None

@@ -17,6 +17,7 @@ from dengine._machines.divergence import DivergenceDetector, Interval
 from dengine._machines.runner import Runner
 from dengine.errors import OutcomeUnknownError, RequestError
 from tests.machines.ledger import Ledger
+from tests.machines.test_cycles import Folder
 from tests.support.cluster import Cluster, free_ports, shipped_with
 from tests.support.engines import run, until
 
@@ -180,5 +181,32 @@ def test_name_of_a_machine_may_contain_a_slash(tmp_path: Path) -> None:
             await engine.wait_leader(timeout=WAIT_S)
             await engine.machine("bank/eu").pay_in("a", 1)
             assert await engine.machine("bank/eu").balance("a") == 1
+
+    run(main())
+
+
+class Linked(Ledger):
+    def __init__(self) -> None:
+        super().__init__()
+        self.root = Folder("root")
+
+    save, load = dengine.Machine.save, dengine.Machine.load
+
+    @dengine.command
+    def link(self, name: str) -> None:
+        self.root.children.append(Folder(name, self.root))
+
+
+def test_nodes_agree_on_the_digest_of_a_cycle(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            engines = await three(stack, tmp_path, Linked)
+            runners = [engine._runner.runner for engine in engines]
+            for engine in engines:
+                await engine.machine("ledger").link("child")
+                runners[0].load(runners[0].dump())  # as after a restart
+            await until("all have run the same", lambda: len({r.number for r in runners}) == 1)
+            assert len({each.comparable(each.dump()) for each in runners}) == 1
+            assert len(runners[0].machines["ledger"].root.children) == 3
 
     run(main())

@@ -2245,4 +2245,37 @@ MUTANTS = {
         "Retries",
         ("tests/client/test_deadline.py",),
     ),
+    1560: Mutant(
+        "a command uses its caller's decimal context",
+        "State machines",
+        ("tests/machines/test_decimal.py",),
+    ),
+    1561: Mutant(
+        "a save uses its caller's decimal context",
+        "State machines",
+        ("tests/machines/test_decimal.py",),
+    ),
+    1562: Mutant(
+        "the caller's decimal context is not restored",
+        "State machines",
+        ("tests/machines/test_decimal.py",),
+    ),
+    1563: Mutant(
+        "the opener's decimal context is not copied",
+        "State machines",
+        ("tests/machines/test_decimal.py",),
+    ),
+    1564: Mutant(
+        "an engine with its own thread uses the opener's decimal context",
+        "State machines",
+        ("tests/machines/test_decimal.py",),
+    ),
+    1565: Mutant(
+        "state without a cycle gets another digest",
+        "State machines",
+        ("tests/machines/test_cycles.py::test_state_without_a_cycle_keeps_its_digest_and_bytes",),
+    ),
+    1566: Mutant(
+        "a saved cycle is not loaded back", "State machines", ("tests/machines/test_cycles.py",)
+    ),
 }

@@ -1,0 +1,73 @@
+"""Commands round in one way, whichever thread runs or replays them."""
+
+import asyncio
+import decimal
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import dengine
+from tests.support.engines import run
+
+
+class Roundings(dengine.Machine):
+    def __init__(self):
+        self.seen = []
+
+    @dengine.command
+    def note(self, fails: bool = False) -> list[str]:
+        self.seen.append(decimal.getcontext().rounding)
+        if fails:
+            raise KeyError
+        return self.seen
+
+    @dengine.query
+    def current(self) -> str:
+        return decimal.getcontext().rounding
+
+    def save(self):
+        return " ".join([*self.seen, decimal.getcontext().rounding]).encode()
+
+    def load(self, data):
+        self.seen = [*data.decode().split(), decimal.getcontext().rounding]
+
+
+def open_store(path):
+    with decimal.localcontext(rounding=decimal.ROUND_UP):
+        return dengine.open(path, machines={"m": Roundings()})
+
+
+def test_commands_rollbacks_saves_and_loads_use_the_context_of_the_opener(tmp_path):
+    with open_store(tmp_path) as db, ThreadPoolExecutor(1) as thread:
+        machine, callers = db.machine("m"), decimal.getcontext()
+        thread.submit(machine.note).result()
+        with pytest.raises(dengine.errors.RequestError):
+            machine.note(True)
+        db.snapshot()
+        assert set(machine.note()) == {decimal.ROUND_UP}
+        assert machine.current() == callers.rounding != decimal.ROUND_UP
+        assert decimal.getcontext() is callers
+    with open_store(tmp_path) as db:
+        assert set(db.machine("m").note()) == {decimal.ROUND_UP}
+
+
+def test_later_change_of_the_openers_context_has_no_effect(tmp_path):
+    with decimal.localcontext() as mine, dengine.open(tmp_path, machines={"m": Roundings()}) as db:
+        mine.rounding = decimal.ROUND_UP
+        assert db.machine("m").note()[-1] == decimal.ROUND_HALF_EVEN
+
+
+@pytest.mark.parametrize(
+    ("loop", "expected"), [("own", decimal.ROUND_HALF_EVEN), ("current", decimal.ROUND_UP)]
+)
+def test_engine(tmp_path, loop, expected):
+    async def main():
+        decimal.setcontext(decimal.Context(rounding=decimal.ROUND_UP))
+        async with dengine.Engine.open(
+            tmp_path / "d", loop=loop, machines={"m": Roundings()}
+        ) as db:
+            decimal.setcontext(decimal.Context(rounding=decimal.ROUND_DOWN))
+            *_, seen = await asyncio.gather(*(db.machine("m").note() for _ in range(3)))
+        assert seen[-3:] == [expected] * 3
+
+    run(main())
