@@ -72,6 +72,8 @@ def loads(
     config = _check(name, parse_toml(text, name), overrides, environ)
     if any(m.status == 2 for m in config.cluster.initial_cluster):
         log.warning("%s: status = 2 is read as 3 (active)", name)
+    if not config.raft.snapshot.enable:
+        log.warning("%s: raft.snapshot.enable = false is ignored; snapshots stay on", name)
     return config
 
 
@@ -170,6 +172,13 @@ def _check(
         for section in sections:
             node = node.setdefault(section, {})
         node[key] = setting.value
+    cluster = nested.get("cluster", {})
+    if "db_root_dir" not in cluster and "node_id" in cluster:  # only a file can omit it
+        directory = cluster["db_root_dir"] = f"./db/{cluster['node_id']}"
+        settings["cluster.db_root_dir"] = Setting(directory, name)
+        log.warning(
+            "%s: cluster.db_root_dir is not set; using %s", name, os.path.abspath(directory)
+        )
     for path, field in FIELDS.items():
         if field.default is msgspec.NODEFAULT and path not in settings:
             raise ConfigError(f"{name}: {path} is missing; expected {field.range}")

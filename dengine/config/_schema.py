@@ -104,7 +104,8 @@ class Cluster(Section, frozen=True, kw_only=True):
     db_root_dir: Annotated[
         str,
         _text(
-            "Path of the data directory, relative to the working directory. `~` is expanded",
+            "Path of the data directory, relative to the working directory. `~` is expanded. "
+            "A file that omits it gets `./db/NODE_ID`, with a warning",
             "^[^\0]+$",
             range="path",
             flag="--db-root-dir",
@@ -283,6 +284,10 @@ class Replication(Section, frozen=True, kw_only=True):
 class Snapshot(Section, frozen=True, kw_only=True):
     """When to take a snapshot and compact the log."""
 
+    enable: Annotated[
+        bool,
+        _text("Accepted for d-engine's files. Snapshots are always enabled"),
+    ] = True
     entries: Annotated[
         int,
         _int(

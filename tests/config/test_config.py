@@ -430,3 +430,14 @@ def test_join_gives_each_node_of_a_shared_file_role_4():
 
 def test_error_of_load_is_available_beside_it() -> None:
     assert config.ConfigError is ConfigError
+
+
+def test_settings_of_d_engine(caplog):
+    loaded = config.loads(
+        '[cluster]\nnode_id = 2\ninitial_cluster = [{ id = 2, address = "127.0.0.1:9081" }]\n'
+        "[raft.snapshot]\nenable = false\n",
+        "n2.toml",
+    )
+    assert loaded.cluster.db_root_dir == "./db/2"
+    assert f"using {Path.cwd()}/db/2" in caplog.text
+    assert "snapshots stay on" in caplog.text
