@@ -13,6 +13,7 @@ from collections.abc import (
     Iterator,
     KeysView,
     Mapping,
+    MappingView,
     MutableMapping,
     Set,
 )
@@ -313,6 +314,7 @@ class ConvertedItems(Converted[Pair, tuple[str, T]]):
         return other == dict(map(self._convert, self._all_rows())).items()
 
 
+@MappingView.register  # of all that has `len`, polars accepts only these and sequences
 class SizedRange(Converted[Row, T]):
     """A range of a Store until iteration begins, when it changes to its class in UNSIZED.
 
@@ -320,8 +322,14 @@ class SizedRange(Converted[Row, T]):
     Nor may `__len__` raise, since `Pool.map` and pandas only check that it exists.
     """
 
+    _count: int | None = None
+
     def __len__(self) -> int:
-        return len(self._all_rows())
+        if self._whole is not None or self._snapshot is None:
+            return len(self._all_rows())
+        if self._count is None:
+            self._count = sum(1 for _ in self._select(members(self._snapshot)))
+        return self._count
 
     def __iter__(self) -> Iterator[T]:
         kind = type(self)  # another thread may have changed it

@@ -1,5 +1,8 @@
 """The mapping methods of Typed. tests/contract/test_values.py has those that all classes share."""
 
+import tracemalloc
+from collections.abc import MappingView
+
 import pytest
 
 import dengine
@@ -106,3 +109,18 @@ def test_a_view_of_a_subclass(tmp_path):
             results = [view.put("k", 1), view.count(), view.touch("k", 60), view.delete("k")]
             assert next(watch).values == {"k": 1}
         assert [*map(type, results)] == [int, int, bool, bool]
+
+
+def test_range_with_a_length_is_a_mapping_view_and_keeps_no_values(tmp_path):
+    with dengine.open(tmp_path / "s", strategy="MemFirst") as db:
+        documents = db.typed("documents/", str)
+        documents.update({str(n): "x" * 4000 for n in range(2000)})
+        for rows in (documents.keys(), documents.values(), documents.items()):
+            assert isinstance(rows, MappingView)  # polars takes nothing else that has `len`
+            tracemalloc.start()
+            try:
+                assert len(rows) == 2000
+                assert tracemalloc.get_traced_memory()[1] < 1 << 20
+            finally:
+                tracemalloc.stop()
+            assert len(list(rows)) == 2000
