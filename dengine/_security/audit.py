@@ -21,7 +21,9 @@ class Audit:
         self.node = node
         self.file = file
 
-    async def record(self, who: str, peer: str, method: str, what: str, status: int) -> None:
+    async def record(
+        self, who: str, peer: str, method: str, what: str, status: int, **details: object
+    ) -> None:
         line = json.dumps(
             {
                 "at": round(time.time(), 3),
@@ -31,6 +33,7 @@ class Audit:
                 "method": method,
                 "what": what,
                 "status": status,
+                **details,
             }
         )
         if not self.file:

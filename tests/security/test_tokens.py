@@ -206,7 +206,7 @@ def test_valid_token_is_not_rejected_without_a_leader(secured: SecuredCluster) -
 
 
 def test_audit_log_records_who_changed_what(secured: SecuredCluster) -> None:
-    token = secured.create("curious", "read")
+    token = secured.create("curious", "read", prefix="app/")
     for caller in (token, secured.admin):
         request(
             secured.cluster.nodes[1].health,
@@ -215,6 +215,8 @@ def test_audit_log_records_who_changed_what(secured: SecuredCluster) -> None:
             headers={"Authorization": f"Bearer {caller}"},
         )
     lines = [json.loads(line) for line in secured.audit.read_text().splitlines()]
+    (created,) = [line for line in lines if line["what"] == "/admin/tokens/curious"]
+    assert (created["rights"], created["prefixes"]) == (["read"], ["app/"])
     refused, allowed = [line for line in lines if line["what"] == "/admin/member/remove?id=9"]
     assert (refused["who"], refused["status"]) == ("curious", 403)
     # The status depends on which node is the leader.

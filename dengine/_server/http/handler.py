@@ -71,6 +71,7 @@ class Response(msgspec.Struct, frozen=True):
     size: int | None = None  # length of a stream in bytes, if known
     endless: bool = False  # a stream that runs until the client leaves or the server stops
     head_first: bool = False  # send a stream's headers at once, not with its first piece
+    audited: Mapping[str, object] = {}  # further fields for the audit log
 
 
 class AbortResponse(Exception):

@@ -160,15 +160,18 @@ class Health:
 
         async def run(request: Request) -> Response | Problem:
             status = 0  # outcome unknown
+            details = {}
             try:
                 response = handler(request)
                 response = await response if isawaitable(response) else response
                 status = response.status if isinstance(response, Response) else title(response)[0]
+                if isinstance(response, Response):
+                    details = dict(response.audited)
                 return response
             finally:
                 action = redacted(f"{path}{request.query and f'?{request.query}'}")
                 await self.audit.record(
-                    request.current_caller().name, request.peer, method, action, status
+                    request.current_caller().name, request.peer, method, action, status, **details
                 )
 
         return run

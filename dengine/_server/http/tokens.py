@@ -102,9 +102,7 @@ class Tokens:
                 "token_exists",
                 409,
             )
-        return as_json(
-            {**public_fields(name, record.encode()), **({"token": token} if token else {})}
-        )
+        return granted(name, record.encode(), token)
 
     async def change(self, request: Request) -> Response:
         """Replace a token's permissions. Keep its secret, and its prefixes unless given."""
@@ -134,7 +132,7 @@ class Tokens:
             else:
                 failed = await tokens.replace(self.engine, name.encode(), record.encode())
             if not failed:
-                return as_json(public_fields(name, record.encode()))
+                return granted(name, record.encode())
         return problem_response(
             f"The token {name} kept being modified concurrently. Nothing was changed. Try again.",
             "token_changed",
@@ -208,3 +206,12 @@ def build_record(body: TokenRequest, token: str, kept: tuple[bytes, ...] = ()) -
         prefixes = (*(text.encode() for text in body.prefixes), *body.prefixes_base64)
     record = new_record(body.rights, prefixes, token, body.certificate)
     return msgspec.structs.replace(record, hash=hash or record.hash, made=body.made or record.made)
+
+
+def granted(name: str, record: bytes, token: str = "") -> Response:
+    """Return the response for a new or changed token. The audit log gets what it now permits."""
+    shown = public_fields(name, record)
+    return Response(
+        msgspec.json.encode(shown | ({"token": token} if token else {})),
+        audited={field: shown[field] for field in ("rights", "prefixes", "certificate")},
+    )
