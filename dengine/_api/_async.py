@@ -456,7 +456,7 @@ class AsyncDatabase(AsyncLeaseBackend):
     def batch(
         self,
         *,
-        if_revisions: Mapping[Bytes, int] | None = None,
+        if_revisions: Mapping[Any, int] | None = None,
         fence: Fence | None = None,
         timeout: float | None = None,
     ) -> AsyncBatch:

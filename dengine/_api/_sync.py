@@ -450,7 +450,7 @@ class Database(DictOperations):
     def batch(
         self,
         *,
-        if_revisions: Mapping[Bytes, int] | None = None,
+        if_revisions: Mapping[Any, int] | None = None,
         fence: Fence | None = None,
         timeout: float | None = None,
     ) -> Batch:

@@ -14,7 +14,7 @@ from abc import abstractmethod
 from collections.abc import Awaitable, Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from contextlib import suppress
 from inspect import isawaitable, iscoroutine, iscoroutinefunction
-from typing import TYPE_CHECKING, NamedTuple, Self
+from typing import TYPE_CHECKING, NamedTuple, Self, TypeVar, overload
 
 from dengine import errors
 from dengine._model.types import Change, Event, public
@@ -33,6 +33,7 @@ NOT_AWAITED = (
 )
 CLOSED = "the mirror is closed"
 IDLE_CHECK_S = 1.0  # watch timeout, after which an idle mirror checks that it is still referenced
+T = TypeVar("T")
 log = logging.getLogger("dengine.mirror")
 
 
@@ -96,6 +97,14 @@ class BaseMirror(Mapping[bytes, bytes]):
         self._check()
         with self._lock:
             return self._items[key.encode() if isinstance(key, str) else key]
+
+    if TYPE_CHECKING:  # the inherited method accepts text too
+
+        @overload
+        def get(self, key: bytes | str, /) -> bytes | None: ...
+        @overload
+        def get(self, key: bytes | str, /, default: T) -> bytes | T: ...
+        def get(self, key: bytes | str, /, default: object = None) -> object: ...
 
     def __len__(self) -> int:
         self._check()

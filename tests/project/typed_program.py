@@ -20,6 +20,12 @@ if TYPE_CHECKING:
     from dengine.contrib.cachelib import DengineCache
 
 
+def with_keys_as_text(store: Store, revisions: dict[str, int]) -> None:
+    with store.batch(if_revisions=revisions), store.mirror("flags/") as flags:
+        assert_type(flags.get("flags/new"), bytes | None)
+        assert_type(flags.get(b"flags/new", b"0"), bytes)
+
+
 def with_a_store(directory: Path) -> None:
     with dengine.open(directory) as store:
         assert_type(store, Store)
