@@ -66,6 +66,39 @@ def test_client_works_before_and_after_a_restore(tool: str, example: str, tmp_pa
     assert 2**32 < before["lease"] < after["lease"] < 2**53
 
 
+@pytest.mark.parametrize(
+    ("tool", "example", "changes"),
+    [
+        pytest.param("python3", "main.py", {}),
+        pytest.param("mvn", "Main.java", {}, marks=needs_program("mvn")),
+        pytest.param(  # the generator's default library, which cannot read a null result
+            "mvn",
+            "Main.java",
+            {"--library native": "", "updateBaseUri": "setBasePath", "user/ada": "runs"},
+            marks=needs_program("mvn"),
+        ),
+    ],
+)
+def test_client_pages_transacts_and_fences(tool, example, changes, tmp_path):
+    (commands,) = (b.code for b in blocks(ROOT / "docs" / "http.md") if b.code.startswith(tool))
+    source = (ROOT / "examples" / "clients" / example).read_text()
+    for old, new in changes.items():
+        commands, source = commands.replace(old, new), source.replace(old, new)
+    (tmp_path / example).write_text(source)
+    build, _, start = commands.rpartition("\n")
+    with Cluster(tmp_path, 1) as cluster:
+        shell(build, tmp_path, cluster.nodes[1].http)
+        assert shell(start, tmp_path, cluster.nodes[1].http).splitlines() == [
+            "page: ada bob",
+            "page: eve",
+            "sum: 5",
+            "deleted: 3",
+            "ada: found" if changes else "ada: missing",
+            "late put: 409",
+            "report: done",
+        ]
+
+
 def run_example(command: str, project: Path, port: int) -> dict[str, int]:
     """Return the numbers that the example prints."""
     output = shell(command, project, port)

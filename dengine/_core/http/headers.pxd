@@ -5,8 +5,8 @@ from libc.stdint cimport uint64_t
 # Return whether this is a valid Host header (RFC 9110, 7.2): a name or address and optional port.
 cdef bint is_valid_host(const char *p, size_t n) noexcept nogil
 
-# Return whether the Accept header prefers application/octet-stream to JSON.
-cdef bint prefers_bytes(bytes accept) except -1
+# Return whether the Accept header prefers this `application` type to JSON.
+cpdef bint prefers(bytes accept, bytes wanted) except -1
 
 # Evaluate If-Match and If-None-Match (None if absent) for a read of a key last modified at
 # `revision`. Return the Problem to respond with, or NONE to send the value.

@@ -72,24 +72,24 @@ cdef bint is_ipv6(const char *p, size_t n) noexcept nogil:
 
 
 # ------------------------------------------------------------------------------------- Accept
-cdef bint prefers_bytes(bytes accept) except -1:
+cpdef bint prefers(bytes accept, bytes wanted) except -1:
     """Each type gets the quality of the most specific matching range (RFC 9110, 12.5.1). Ties go to
     the more specific range, then to the earlier one. If neither is acceptable, JSON is used."""
     cdef dict best = {}
     cdef int position, specificity
-    if accept == b"application/octet-stream":
+    if accept == wanted:
         return True
     for position, part in enumerate(accept.lower().split(b",", MAX_RANGES)[:MAX_RANGES]):
         media = part.partition(b";")[0].strip()
         quality = weight.search(part)
         q = 1.0 if quality is None else float(quality[1])
-        for name in (b"application/octet-stream", b"application/json"):
+        for name in (wanted, b"application/json"):
             specificity = (3 if media == name else 2 if media == b"application/*"
                            else 1 if media == b"*/*" else 0)
             if specificity and specificity > best.get(name, (0, 0))[1]:
                 best[name] = q, specificity, -position
-    raw = best.get(b"application/octet-stream", (0.0,))
-    return raw[0] > 0 and raw > best.get(b"application/json", (0.0,))
+    rank = best.get(wanted, (0.0,))
+    return rank[0] > 0 and rank > best.get(b"application/json", (0.0,))
 
 
 # --------------------------------------------------------------------------------- conditions

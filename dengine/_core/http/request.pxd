@@ -34,6 +34,7 @@ ctypedef struct Request:
     uint8_t auth_problem        # result of `authorize`; takes precedence over `problem`
     bint handled                # served by a Python handler, `respond`
     bint fenced                 # a write with a fencing token
+    bint has_plus               # in the query of a write, where it does not stand for a space
     uint64_t revision           # revision to compare, for IF_REVISION
     Shape shape                 # response format
     # running totals

@@ -18,7 +18,7 @@ from dengine._core.base.digest cimport digest
 from dengine._core.base.interfaces cimport EVENTUAL, LEASE, LINEARIZABLE, likely, unlikely
 from dengine._core.http.access cimport READ, WRITE, Caller
 from dengine._core.http.body cimport read_post
-from dengine._core.http.headers cimport if_match_revision, is_valid_host, prefers_bytes
+from dengine._core.http.headers cimport if_match_revision, is_valid_host, prefers
 from dengine._core.http.response cimport (BAD_CONDITION, BAD_FRAMING, BAD_HOST, BAD_IDEMPOTENCY,
                                           BAD_JSON, BAD_QUERY, BAD_REQUEST, BAD_TARGET, BAD_VERSION,
                                           BODY_TOO_LARGE, CLOSE, CODED_BODY, EMPTY_KEY, FORBIDDEN,
@@ -303,6 +303,7 @@ cdef class RequestReader:
 
     cdef int parse_write_query(self, bytes query) except -1:
         """Parse the query of a write, before its body arrives."""
+        self.request.has_plus = b"+" in query
         try:
             self.params = parse_parameters(
                 query, (b"lock", b"token") if self.request.kind == DELETE_KEY
@@ -328,7 +329,7 @@ cdef class RequestReader:
         """Apply the rare headers to the request."""
         cdef Request *r = &self.request
         if self.accept is not None and not r.handled:
-            r.shape.raw = prefers_bytes(self.accept)
+            r.shape.raw = prefers(self.accept, b"application/octet-stream")
         if r.problem or r.kind == GET_KEY or r.handled:
             return 0
         if r.partial:

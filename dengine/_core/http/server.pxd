@@ -48,6 +48,7 @@ cdef class Slot(Waiter):
     cdef ResponseWriter writer  # for a Python handler (`command` is the request body); else None
     cdef uint64_t client_expires_ms     # its Dengine-Deadline, or 0
     cdef bint fenced            # a write with a fencing token
+    cdef bint has_plus          # as in Request
     # With a guard: the Authorization header, and the token records at the last permission check.
     # Writes then also have `key` set.
     cdef bytes authorization

@@ -58,6 +58,7 @@ cdef extern from "system.h" nogil:
 logger = logging.getLogger("dengine.http")
 
 TLS_CLOSE_S = 0.1
+PLUS_IN_LOCK = OUTCOMES["NO_LEASE"].what + " (in ?lock=, + is a plus sign; write a space as %20)"
 KIND_NAMES = ("other", "get", "post", "put", "delete")
 
 
@@ -525,6 +526,7 @@ cdef class Connection(RequestSink):
         slot.op = PyBytes_AS_STRING(command)[0] & ~KEYED
         slot.command = command
         slot.fenced = r.fenced
+        slot.has_plus = r.has_plus
         if unlikely(self.server.guard is not None):
             slot.key = self.reader.key
         self.buffered += PyBytes_GET_SIZE(command)
@@ -834,6 +836,8 @@ cdef class Connection(RequestSink):
                 slot.hold = server.memory.share(<size_t>item, item.value_size)
             slot.large = large(item, revision)
             self.buffered += item.value_size
+        elif unlikely(status == LEASE_GONE) and slot.fenced and slot.has_plus:
+            problem = put_explained(out, slot.shape, status, PLUS_IN_LOCK)
         elif unlikely(status > CONFLICT) and (what := server.core.error_detail(status)):
             problem = put_explained(out, slot.shape, status, what)
         else:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from base64 import b64encode
-from typing import Any
+from typing import Any, TypedDict
 from urllib.parse import unquote_to_bytes
 
 import msgspec
@@ -29,13 +29,19 @@ PAGE = 1000  # leases per response if no limit is given
 MAX_PAGE = 10_000
 
 
+class BinaryKey(TypedDict):
+    """A key that is not UTF-8."""
+
+    base64: str
+
+
 class LeaseInfo(msgspec.Struct):
     """A lease and its keys. Times are in seconds; a key that is not UTF-8 is {"base64": ...}."""
 
     id: int
     ttl: float
     remaining: float
-    keys: list[str | dict[str, str]]
+    keys: list[str | BinaryKey]
 
 
 class LeaseSummary(msgspec.Struct):
@@ -205,7 +211,7 @@ def seconds(ms: int) -> float:
     return ms // 1000 if ms % 1000 == 0 else ms / 1000
 
 
-def text(key: bytes) -> str | dict[str, str]:
+def text(key: bytes) -> str | BinaryKey:
     """Return the key as a string if it is UTF-8, else as an object with its base64."""
     try:
         return key.decode()

@@ -5,7 +5,8 @@ table. Only JSON that is parsed or written without a struct is spelled out. Test
 node against the document, and run clients that are generated from it.
 
 Generators turn a union into code that is awkward to use, so alternatives are optional fields of one
-object wherever the JSON allows it.
+object wherever the JSON allows it. Common generators also misread a `oneOf` of scalars, and a
+schema that is both nullable and recursive.
 """
 
 from __future__ import annotations
@@ -80,6 +81,17 @@ RANGE = binary("prefix", "start", "end")
 LIMIT = NUMBER | {"minimum": 1}
 WRITTEN = fields("revision", revision=NUMBER)
 DELETED = fields("revision deleted", revision=NUMBER, deleted=NUMBER)
+RESULT = {
+    **KEY,
+    "value": ref("ResultValue"),
+    "value_base64": TEXT,
+    **dict.fromkeys(("revision", "created", "version"), NUMBER),
+    "lease": LEASE,
+    "items": array(ref("Item")),
+    "count": NUMBER,
+    "deleted": ref("ResultDeleted"),
+    "touched": BOOL,
+}
 SCHEMAS = {
     "Problem": fields(
         "type title status code detail",
@@ -166,23 +178,9 @@ SCHEMAS = {
         results=nullable(array(ref("OperationResult")))
         | {"description": "One for each operation that ran. A retried write may get null."},
     ),
+    "NestedResult": nullable(fields("", closed=False, **RESULT)),
     "OperationResult": nullable(
-        fields(
-            key=TEXT,
-            key_base64=TEXT,
-            value=ref("ResultValue"),
-            value_base64=TEXT,
-            revision=NUMBER,
-            created=NUMBER,
-            version=NUMBER,
-            lease=LEASE,
-            items=array(ref("Item")),
-            count=NUMBER,
-            deleted=ref("ResultDeleted"),
-            touched=BOOL,
-            succeeded=BOOL,
-            results=array(ref("OperationResult")),
-        )
+        fields("", closed=False, **RESULT, succeeded=BOOL, results=array(ref("NestedResult")))
     )
     | {
         "description": "`put` returns `revision`; `get` and `entry` an item, or null for a missing "
@@ -191,11 +189,11 @@ SCHEMAS = {
     },
     "ResultDeleted": {
         "description": "Whether `delete` found its key, or how many keys `delete_range` deleted.",
-        "oneOf": [BOOL, NUMBER],
+        "anyOf": [NUMBER, BOOL],  # in this order, as Jackson reads any number as a boolean too
     },
     "ResultValue": {
         "description": "The text that `get` or `entry` read, or the sum after `add`.",
-        "oneOf": [TEXT, INTEGER],
+        "anyOf": [TEXT, INTEGER],
     },
 }
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, cast
 import msgspec
 
 from dengine._core.calls.engine import EngineBase
+from dengine._core.http.headers import prefers
 from dengine._core.http.listing import Export, listing
 from dengine._core.http.request import query_parameters
 from dengine._core.http.response import Problem
@@ -189,13 +190,16 @@ def parse_query(request: Request) -> RangeQuery:
     keys = "keys" in fields and flag("keys", fields)
     count = "count" in fields and flag("count", fields)
     reverse = "reverse" in fields and flag("reverse", fields)
-    lines = LINES in request.headers.get("accept", "").lower()
+    accept = request.headers.get("accept", "")
+    lines = LINES in accept.lower()
     export = "export" in fields and flag("export", fields)
     if export and (keys or count or not lines):
         raise RequestError(f"export=1 needs Accept: {LINES}, and neither keys=1 nor count=1")
     if keys and count:
         raise RequestError("keys=1 and count=1 cannot be combined")
     limit = number("limit", fields, MAX_PAGE_ITEMS if not (lines or count) else 10**18)
+    if lines and not export and (limit or 0) <= MAX_PAGE_ITEMS:  # a page would do as well
+        lines = prefers(accept.encode("latin-1"), LINES.encode())
     if limit is None and not (lines or count):
         limit = PAGE_ITEMS
     prefix, start, end = fields.get("prefix", b""), fields.get("start", b""), fields.get("end", b"")
