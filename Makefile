@@ -50,10 +50,10 @@ unexport PYTHONDONTWRITEBYTECODE
         test-long test-all test-portable test-lowest cross arm sim mutants chaos torture life spec \
         sanitize guard fuzz histories released lint bench bench-quick bench-peers wheel pure-wheel \
         wheels image guest docs generate site release clean bench-baseline bench-compare test-python \
-        soak help-all measurable
+        soak help-all measurable start-shop
 
 # A target's `##` comment is its help text, and `##@` starts a group.
-COMMON := start-cluster start-node1 start-nginx clean test test-all install lint bench wheel
+COMMON := start-cluster start-node1 start-nginx start-shop clean test test-all install lint bench wheel
 HELP_LINE := printf "  %-14s  %s\n", $$1, $$2
 
 help:
@@ -76,6 +76,10 @@ start-node1 start-node2 start-node3: start-node%: runnable ## run one of the thr
 start-nginx: ## run Nginx in front of the three nodes (config/nginx.conf)
 	@mkdir -p logs
 	@PATH="$$PATH:/usr/sbin" exec nginx -p . -c config/nginx.conf -e stderr
+
+start-shop: ## run three instances of an application with a node inside, until Ctrl-C
+	@$(MAKE) $(PREPARE) $(BUILT) .venv/examples
+	@exec sh examples/shop/run.sh $(RUN)
 
 clean: ## delete ./db (all node data) and ./logs, unless a node is running
 	@for lock in $$(find db -name lock 2>/dev/null); do flock -n "$$lock" true || { \
@@ -333,7 +337,7 @@ $(INSTALLED): pyproject.toml setup.py $(TOOLS) | $(BUILT)
 	$(call install,.[$(ALL_EXTRAS)])
 	@touch $@ $(RUNNABLE) $(TESTABLE)
 
-.venv/bench .venv/bench-basic: .venv/%: pyproject.toml setup.py $(TOOLS)
+.venv/bench .venv/bench-basic .venv/examples: .venv/%: pyproject.toml setup.py $(TOOLS)
 	$(call install,.[$*])
 	@touch $@ $(RUNNABLE)
 

@@ -34,6 +34,7 @@ nav:
           - locks.md
           - machines.md
           - frameworks.md
+          - embedding.md
           - backends.md
           - pytest.md
           - http.md

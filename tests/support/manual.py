@@ -4,7 +4,7 @@ The code blocks of a page run in order, in a temporary directory with a copy of 
 block is the expected output of the block before it. Default ports are replaced with free ones.
 Nothing is built or installed: `make test` and `pip install .` are skipped, and `make start-cluster`
 runs only the last command of its recipe. tests/http/test_generated_clients.py runs the blocks that
-need Go or npm.
+generate clients.
 """
 
 import os
@@ -23,15 +23,19 @@ from tests.support.requirements import PATH, not_installed, require
 
 HTTP_PORTS, HEALTH_PORTS = (8081, 8082, 8083), (10001, 10002, 10003)
 PORTS = (*HTTP_PORTS, *HEALTH_PORTS, 9081, 9082, 9083, 8080, 8090)
+PORTS += (8001, 8002, 8003, 8004, 10004, 9084)  # of docs/embedding.md
 # Commands that keep running, and the ports on which they respond once they are up.
 SERVERS = {
     "make start-cluster": HEALTH_PORTS,
     "make start-nginx": (8080,),
     "haproxy -f": (8090,),
     "dengine serve": (10001,),
+    "make start-shop": (*HEALTH_PORTS, 8001, 8002, 8003),
+    "mkdir -p logs && nginx": (8080,),
+    ".venv/bin/python examples/shop/app.py": (),
 }
 FENCED = re.compile(r"^```(\w*)\n(.*?)\n```$", re.MULTILINE | re.DOTALL)
-INSTALLS = re.compile(r"^(go|npm) |(make test|pip install \.)$")
+INSTALLS = re.compile(r"^(go|npm|mvn|python3 -m venv generator)\s|(make test|pip install \.)$")
 TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 15.0 * SLOWDOWN
 
@@ -73,9 +77,12 @@ class Shell:
         self.ports = dict(zip(PORTS, free_ports(len(PORTS)), strict=True))
         self.servers: list[subprocess.Popen[bytes]] = []
         shutil.copytree(config, directory / "config")
-        for file in (directory / "config").iterdir():
+        shutil.copytree(ROOT / "examples/shop", directory / "examples/shop")
+        for file in (*directory.glob("config/*"), *directory.glob("examples/shop/*.*")):
             file.write_text(self.with_free_ports(file.read_text()))
         (directory / "bin").mkdir()
+        (directory / ".venv").mkdir()
+        (directory / ".venv/bin").symlink_to("../bin")
         for name, options in (("dengine", "-m dengine"), ("pytest", "-m pytest"), ("python", "")):
             script = directory / "bin" / name
             script.write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} {options} "$@"\n')
@@ -130,11 +137,13 @@ class Shell:
 
     def start(self, command: list[str], ports: tuple[int, ...]) -> None:
         """Start a server and wait until it responds."""
-        if "start-cluster" in command:
+        if "&&" in command:
+            self.run(*command[: command.index("&&")])
+            command = command[command.index("&&") + 1 :]
+        elif {"start-cluster", "start-shop"} & {*command}:
             recipe = self.run("make", "--no-print-directory", "-C", str(ROOT), "-n", command[1])
             command = shlex.split(recipe.replace("\\\n", " ").splitlines()[-1])
-            assert command[:2] == ["exec", ".venv/bin/python"]
-            command[:2] = [sys.executable]
+            assert command.pop(0) == "exec"
         elif command[0] == "make":
             command[1:1] = ["-f", str(ROOT / "Makefile")]
         with (self.directory / f"server{len(self.servers)}.log").open("wb") as log:
@@ -150,7 +159,7 @@ class Shell:
                 )
             )
         for port in ports:
-            path = "/ready" if port in HEALTH_PORTS else "/limits"
+            path = "/ready" if port in HEALTH_PORTS else "/openapi.json"
             eventually(
                 f"{command} serves on {port}",
                 lambda port=port, path=path: request(self.ports[port], "GET", path).status == 200,
@@ -160,7 +169,7 @@ class Shell:
     def close(self) -> None:
         """Terminate the servers. Kill any that do not stop, along with their nodes."""
         for server in self.servers:
-            os.killpg(server.pid, signal.SIGTERM)
+            os.killpg(server.pid, signal.SIGTERM)  # none has been reaped, so each group exists
         try:
             for server in self.servers:
                 server.wait(STOP_TIMEOUT_S)

@@ -1,0 +1,100 @@
+"""A FastAPI application with a cluster node inside it. `make start-shop` runs three instances.
+
+    pip install fastapi uvicorn
+    python app.py --config-path n1.toml --port 8001 --health-port 10001
+
+docs/embedding.md explains it.
+"""
+
+import argparse
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Annotated
+
+import uvicorn
+from fastapi import Body, FastAPI, HTTPException, Request
+from fastapi.responses import JSONResponse
+
+import dengine
+from dengine import config, errors
+
+Field = Annotated[str, Body(embed=True, max_length=100_000)]  # of a JSON object
+STATUSES = {
+    errors.OutcomeUnknownError: 504,  # the write may have been applied
+    errors.UnavailableError: 503,  # it was not, so the caller may retry
+    errors.NoSpaceError: 507,
+    errors.RequestError: 400,
+}
+
+
+class Orders(dengine.Machine):
+    """Every instance has a copy, and runs each command on it."""
+
+    def __init__(self) -> None:
+        self.items: list[str] = []
+
+    @dengine.command
+    def place(self, item: str) -> int:
+        if not item:
+            raise dengine.Refused("an order needs an item")
+        self.items.append(item)
+        return len(self.items)
+
+    @dengine.query
+    def all(self) -> list[str]:
+        return self.items
+
+
+def create_app(engine: dengine.Engine) -> FastAPI:
+    @asynccontextmanager
+    async def lifespan(_: FastAPI) -> AsyncIterator[None]:
+        async with engine:  # on exit, a leader hands over to another instance
+            yield
+
+    app = FastAPI(lifespan=lifespan)
+
+    @app.post("/kv")
+    async def put(key: Field, value: Field) -> dict[str, int]:
+        return {"revision": await engine.put(key, value)}
+
+    @app.get("/kv/{key:path}")
+    async def get(key: str, local: bool = False) -> dict[str, str]:
+        value = engine.get_eventual(key) if local else await engine.get(key)
+        if value is None:
+            raise HTTPException(404, "no such key")
+        return {"value": value.decode()}
+
+    @app.post("/orders")
+    async def place_order(item: Field) -> dict[str, int]:
+        return {"number": await engine.machine("orders", Orders).place(item)}
+
+    @app.get("/orders")
+    async def list_orders() -> list[str]:
+        return await engine.machine("orders", Orders).all()
+
+    @app.exception_handler(errors.Error)
+    async def on_error(_: Request, error: errors.Error) -> JSONResponse:
+        status = next((code for kind, code in STATUSES.items() if isinstance(error, kind)), 500)
+        return JSONResponse({"detail": str(error)}, status)
+
+    return app
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--config-path", required=True, help="the node's settings")
+    parser.add_argument("--port", type=int, required=True, help="for the routes above")
+    parser.add_argument("--health-port", type=int, required=True, help="for checks and backups")
+    parser.add_argument("--host", default="127.0.0.1", help="the address of both ports")
+    options = parser.parse_args()
+    engine = dengine.Engine.open(
+        config.load(options.config_path),
+        machines={"orders": Orders()},
+        health_host=options.host,
+        health_port=options.health_port,
+    )
+    uvicorn.run(create_app(engine), host=options.host, port=options.port, access_log=False)
+
+
+if __name__ == "__main__":
+    main()
