@@ -7,8 +7,9 @@ docs/embedding.md explains it.
 """
 
 import argparse
+import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Annotated
 
 import uvicorn
@@ -48,8 +49,8 @@ class Orders(dengine.Machine):
 def create_app(engine: dengine.Engine) -> FastAPI:
     @asynccontextmanager
     async def lifespan(_: FastAPI) -> AsyncIterator[None]:
-        async with engine:  # on exit, a leader hands over to another instance
-            yield
+        yield
+        await engine.close()  # a leader first hands over to another instance
 
     app = FastAPI(lifespan=lifespan)
 
@@ -80,7 +81,7 @@ def create_app(engine: dengine.Engine) -> FastAPI:
     return app
 
 
-def main() -> None:
+async def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("--config-path", required=True, help="the node's settings")
     parser.add_argument("--port", type=int, required=True, help="for the routes above")
@@ -93,8 +94,11 @@ def main() -> None:
         health_host=options.host,
         health_port=options.health_port,
     )
-    uvicorn.run(create_app(engine), host=options.host, port=options.port, access_log=False)
+    settings = uvicorn.Config(create_app(engine), options.host, options.port, access_log=False)
+    await engine.start()  # before uvicorn, which ignores Ctrl-C while a new node waits to join
+    await uvicorn.Server(settings).serve()
 
 
 if __name__ == "__main__":
-    main()
+    with suppress(KeyboardInterrupt):
+        asyncio.run(main())
