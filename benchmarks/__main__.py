@@ -47,6 +47,7 @@ PROGRAMS = {
     "local": ("--rounds 1 --seconds 0.01 --keys 2000", "--rounds 7 --seconds 0.04 --keys 100000"),
     "scans": ("--rounds 1 --seconds 0.02 --keys 2000", "--rounds 7 --seconds 0.05 --keys 100000"),
     "tasks": ("--rounds 1 --seconds 0.02 --keys 20", "--rounds 5 --seconds 0.15"),
+    "writes": ("--rounds 1 --seconds 0.02 --keys 200", "--rounds 5 --seconds 0.15"),
     "remote": ("--rounds 1 --seconds 0.02 --keys 2000", "--rounds 7 --seconds 0.07 --keys 100000"),
     "memory": ("--rounds 1 --keys 1000", "--rounds 1"),
     "readers": ("--rounds 1 --seconds 0.02 --store-mb 1", "--rounds 3"),
@@ -56,7 +57,7 @@ PUBLISHED_PARTS = {"proxied": "--only DiskFirst", "store": "--strategy DiskFirst
 # What each mode runs unless --only is given.
 DEFAULTS = {
     "quick": set(PROGRAMS),
-    "all": {"calls", "proxied", "local", "scans", "tasks", "remote"},
+    "all": {"calls", "proxied", "local", "scans", "tasks", "writes", "remote"},
     "peers": set(PROGRAMS) - {"calls", "tls"},  # these two have no published row
 }
 # These have no row in the published table, and run only if --only names them.

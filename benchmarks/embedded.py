@@ -1,7 +1,7 @@
 """Three nodes embedded in Python processes: dengine's Engine against PySyncObj.
 
 Neither waits for an fsync: MemFirst acknowledges from the page cache, and PySyncObj from memory.
-The load runs in the leader's process. PySyncObj sets a key of a replicated dict in both workloads.
+The load runs in the leader's process. Each command sets a key of a replicated dict.
 """
 
 from contextlib import ExitStack
@@ -14,7 +14,7 @@ from benchmarks.harness.workers import Workers, engines
 from benchmarks.rivals.names import PYSYNCOBJ, PYSYNCOBJ_UNBATCHED
 from tests.support.cluster import free_ports
 
-WORKLOADS = {"command, 1 task": ("command", 1), "put, 1,000 tasks": ("put", 1000)}
+WORKLOADS = {"command, 1 task": ("command", 1), "command, 1,000 tasks": ("command", 1000)}
 
 
 def main() -> None:

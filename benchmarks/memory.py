@@ -7,6 +7,7 @@ import time
 from argparse import Namespace
 from collections.abc import Callable
 from functools import partial
+from itertools import pairwise
 from statistics import median
 
 from benchmarks.harness import servers
@@ -29,27 +30,29 @@ SETTLE_S = 1.0
 VALUE = bytes(range(256))
 
 
-def fill(port: int, protocol: type[Connection], pid: int, keys: int) -> tuple[int, int]:
-    """Return the server's resident bytes before and after writing the keys."""
-    time.sleep(SETTLE_S)
-    empty = resident_bytes(pid)
-    preload(port, protocol, ((f"{i:08d}", VALUE) for i in range(keys)))
-    time.sleep(SETTLE_S)
-    return empty, resident_bytes(pid)
+def fill(port: int, protocol: type[Connection], pid: int, keys: int) -> list[int]:
+    """Return the server's resident bytes when empty, with a tenth of the keys, and with all."""
+    sizes = []
+    for start, end in pairwise((0, 0, keys // 10, keys)):
+        if end:
+            preload(port, protocol, ((f"{i:08d}", VALUE) for i in range(start, end)))
+        time.sleep(SETTLE_S)
+        sizes.append(resident_bytes(pid))
+    return sizes
 
 
-def measure_server(kind: Callable[..., servers.Server], options: Namespace) -> tuple[int, int]:
+def measure_server(kind: Callable[..., servers.Server], options: Namespace) -> list[int]:
     with scratch(options) as directory, kind(directory / "node", 1) as server:
         return fill(server.leader_port(), server.protocol, server.pid(1), options.keys)
 
 
-def measure_redis(options: Namespace) -> tuple[int, int]:
+def measure_redis(options: Namespace) -> list[int]:
     with scratch(options) as directory, redis.running(directory) as (port, pid):
         return fill(port, redis.RedisConnection, pid, options.keys)
 
 
 def main() -> None:
-    parser = argument_parser(__doc__, rounds=3, keys=100_000)
+    parser = argument_parser(__doc__, rounds=3, keys=1_000_000)
     add_against(parser)
     options = parser.parse_args()
     kinds = servers.available() | {
@@ -61,8 +64,14 @@ def main() -> None:
         systems["Redis"] = partial(measure_redis, options)
     results = in_turns("memory", options.rounds, systems)
     columns = {
-        name: {system: [float(pair[i]) for pair in pairs] for system, pairs in results.items()}
-        for i, name in enumerate(("memory, empty", f"memory, {options.keys:,} keys"))
+        name: {system: [float(sizes[i]) for sizes in rounds] for system, rounds in results.items()}
+        for i, name in enumerate(
+            (
+                "memory, empty",
+                f"memory, {options.keys // 10:,} keys",
+                f"memory, {options.keys:,} keys",
+            )
+        )
     }
     print_table(
         "Resident memory of one server",

@@ -4,7 +4,7 @@ The client's URL names a follower first, and etcd's client is given the leader. 
 and are chosen uniformly, and values have 256 random bytes. The load and the scan are per key.
 
 Reads are linearizable. A lease read is compared with a serializable read at etcd's leader, which
-asks no quorum either, and with the only kind of read that Redis has.
+asks no quorum either. Redis has no replica here, and only gets and puts; see writes.py.
 """
 
 import os
@@ -25,7 +25,7 @@ def main() -> None:
     parser = program.argument_parser(__doc__, rounds=11, seconds=0.15, keys=500_000)
     program.add_against(parser)
     options = parser.parse_args()
-    binary = program.installed("etcd-sdk-python") and etcd.newest()
+    binary = program.installed("etcd-sdk-python", "pyetcd") and etcd.newest()
     versions = program.present({"etcd": binary.version if binary else None}) | redis.versions()
     with program.scratch(options) as directory, ExitStack() as stack:
 

@@ -38,6 +38,9 @@ from tests.support.cluster import request
 
 CLIENTS = 64
 SNAPSHOT_S = 600.0
+EVERY_SECOND = {  # as with Redis's `appendfsync everysec`
+    "raft.persistence.flush_policy": {"Batch": {"threshold": 1_000_000, "interval_ms": 1000}}
+}
 TITLE = "Three servers, no fsync"
 
 
@@ -80,7 +83,9 @@ def compare(options: Namespace, peers: dict[str, str]) -> dict[str, dict[str, li
     paced = replace(many, seconds=options.tail_seconds)
     with scratch(options) as directory, ExitStack() as stack:
         clusters = {
-            name: stack.enter_context(Dengine(directory / str(i), 3, "MemFirst", tree))
+            name: stack.enter_context(
+                Dengine(directory / str(i), 3, "MemFirst", tree, EVERY_SECOND)
+            )
             for i, (name, tree) in enumerate(trees(options).items())
         }
         targets = {name: Target(each.leader_port, Connection) for name, each in clusters.items()}

@@ -1,6 +1,6 @@
 """A seeded fuzzer for the parsers of dengine: transactions, etcd JSON and the client's HTTP.
 
-    python -m tests.fuzz --seconds 600 --seed 1 [--only txn,script,etcd,client]
+    python -m tests.fuzz --seconds 600 --seed 1 [--only txn,puts,script,etcd,client]
 
 A node must answer every request with a result or a rejection, and accepted requests must replay to
 the same state. A client must turn every response into a result or a dengine error. Each round has
@@ -33,7 +33,8 @@ from dengine._core.store.scan import Part
 from dengine._core.store.txn_builder import build_txn, with_idempotency_key
 from dengine._server.etcd.gateway import Gateway
 from dengine._server.etcd.messages import ENUMS, MESSAGES
-from dengine._server.http.handler import Request, Response
+from dengine._server.http.handler import Request, Response, with_problems
+from dengine._server.http.puts import Puts
 from dengine._server.http.txn import Transactions
 from dengine.config._schema import Etcd, Limits
 
@@ -178,6 +179,22 @@ async def txn(rng: random.Random, engine: Engine) -> bool:
     headers = {"idempotency-key": str(rng.random())} if rng.random() < 0.3 else {}
     request = Request("POST", "/txn", "", headers, body_of(rng, transaction(rng)))
     return await accepted(await Transactions(engine, LIMITS)(request))
+
+
+async def puts(rng: random.Random, engine: Engine) -> bool:
+    group = [
+        {
+            "key_base64": b64encode(rng.choice([*KEYS, "k" * 4097]).encode()).decode(),
+            "value_base64": b64encode(rng.randbytes(3)).decode(),
+            "idempotency_key": str(rng.randrange(1000)),
+        }
+        for _ in range(rng.choice([0, 1, 2, 3, 50, 51]))
+    ]
+    before = (await engine._pin()).revision
+    request = Request("POST", "/puts", "", {}, body_of(rng, {"puts": group}))
+    response = await with_problems(Puts(engine, LIMITS, None), "bad_json")(request)
+    assert response.status == 200 or (await engine._pin()).revision == before
+    return await accepted(response)
 
 
 async def script(rng: random.Random, engine: Engine) -> bool:
@@ -343,7 +360,9 @@ def client(rng: random.Random, tally: Counter[str]) -> None:
                 return
             with connection, suppress(OSError):
                 connection.settimeout(5)
-                if connection.recv(1 << 16):
+                if (received := connection.recv(1 << 16)).startswith(b"GET /limits"):
+                    connection.sendall(responses[-1])  # and the write gets the same
+                elif received:
                     connection.sendall(responses.pop() if len(responses) > 1 else responses[0])
 
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -365,7 +384,7 @@ def client(rng: random.Random, tally: Counter[str]) -> None:
 
 
 # ---------------------------------------------------------------------------------------- rounds
-TARGETS = {"txn": txn, "script": script, "etcd": etcd, "client": None}
+TARGETS = {"txn": txn, "puts": puts, "script": script, "etcd": etcd, "client": None}
 
 
 def run_round(name: str, seed: int, tally: Counter[str]) -> None:

@@ -3,7 +3,6 @@
 That process runs this file alone, so that it can import the dengine of another checkout.
 """
 
-import inspect
 import json
 import os
 import random
@@ -25,7 +24,6 @@ LOAD = "load in batches of 500"
 SCAN = "scan of all keys"
 HOT = "get of hot keys"
 LEASE_GET = "get, lease read"
-LEASE_GET_MANY = "get_many of 20, lease read"
 HOT_KEYS = 1000
 PACED = "paced puts"  # a command to a worker, which lasts until the next line of input
 PACED_RATE = 1000  # per second
@@ -77,7 +75,7 @@ def dengine_calls(setup: Setup, keys: list[bytes]) -> Calls:
         with db.lock("job"):
             pass
 
-    calls: Calls = {
+    return {
         LOAD: load,
         "get": lambda: db.get(any_key()),
         HOT: lambda: db.get(hot_key()),
@@ -90,67 +88,30 @@ def dengine_calls(setup: Setup, keys: list[bytes]) -> Calls:
         "transact on 2 keys": lambda: db.transact(partial(swap, any_key(), any_key())),
         "free lock": lock,
     }
-    # The checkout that --against names may lack this argument.
-    if is_client and "consistency" in inspect.signature(db.get_many).parameters:
-        calls[LEASE_GET_MANY] = lambda: db.get_many(some(), consistency="lease")
-    return calls
 
 
 def redis_calls(setup: Setup, keys: list[bytes]) -> Calls:
     import redis
 
     db: Any = redis.Redis.from_url(f"redis://{setup.where}")
-    any_key, some = chooser(keys)
-
-    def swap() -> None:
-        def body(pipe: Any) -> None:
-            first, second = pipe.mget(a, b)
-            pipe.multi()
-            pipe.set(a, second).set(b, first)
-
-        db.transaction(body, a := any_key(), b := any_key())
-
-    def lock() -> None:
-        with db.lock("job", timeout=10):
-            pass
-
-    return {
-        LOAD: lambda part: db.mset(dict.fromkeys(part, VALUE)),
-        "get": lambda: db.get(any_key()),
-        LEASE_GET: lambda: db.get(any_key()),
-        "get_many of 20": lambda: db.mget(some()),
-        LEASE_GET_MANY: lambda: db.mget(some()),
-        "put": lambda: db.set(any_key(), VALUE),
-        "add": lambda: db.incr("n"),
-        "transact on 2 keys": swap,
-        "free lock": lock,
-    }
+    return calls_of_redis_client(db, keys)
 
 
 def glide_calls(setup: Setup, keys: list[bytes]) -> Calls:
-    from glide_sync import Batch, GlideClient, GlideClientConfiguration, NodeAddress
+    from glide_sync import GlideClient, GlideClientConfiguration, NodeAddress
 
     host, port = setup.where.split(":")
     config = GlideClientConfiguration([NodeAddress(host, int(port))], request_timeout=20_000)
     db: Any = GlideClient.create(config)
-    any_key, some = chooser(keys)
+    return calls_of_redis_client(db, keys)
 
-    def swap() -> None:
-        pair = [any_key(), any_key()]
-        db.watch(pair)
-        first, second = db.mget(pair)
-        writes = Batch(is_atomic=True).set(pair[0], second).set(pair[1], first)
-        assert db.exec(writes, raise_on_error=True)
 
-    return {  # it has no lock
+def calls_of_redis_client(db: Any, keys: list[bytes]) -> Calls:
+    any_key, _ = chooser(keys)
+    return {
         LOAD: lambda part: db.mset(dict.fromkeys(part, VALUE)),
         "get": lambda: db.get(any_key()),
-        LEASE_GET: lambda: db.get(any_key()),
-        "get_many of 20": lambda: db.mget(some()),
-        LEASE_GET_MANY: lambda: db.mget(some()),
         "put": lambda: db.set(any_key(), VALUE),
-        "add": lambda: db.incr("n"),
-        "transact on 2 keys": swap,
     }
 
 

@@ -3,9 +3,12 @@
 import argparse
 import json
 import os
+import subprocess
+import sys
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import cache
 from importlib import metadata
 from pathlib import Path
 from statistics import median
@@ -102,12 +105,20 @@ def warm_in_turns(
     return in_turns(label, rounds, systems)
 
 
-def installed(package: str) -> str | None:
-    """Return the version of a Python package, or None if it is not installed."""
+@cache
+def installed(package: str, module: str = "") -> str | None:
+    """Return the version of a Python package, or None if it is missing or cannot be imported."""
     try:
-        return metadata.version(package)
+        version = metadata.version(package)
     except metadata.PackageNotFoundError:
         return None
+    # In another process, since a peer may start threads, and benchmarks fork.
+    command = [sys.executable, "-c", f"import {module or package}"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    if done.returncode:
+        reason = done.stderr.strip().rpartition("\n")[2]
+        print(f"{package} {version} cannot be imported: {reason}")
+    return None if done.returncode else version
 
 
 def present(versions: Mapping[str, str | None]) -> dict[str, str]:

@@ -81,7 +81,7 @@ REPLICATED.add_rate("put, 64 clients")
 
 EMBEDDED = Section("Embedded cluster", "", "/s", (PYSYNCOBJ, PYSYNCOBJ_UNBATCHED))
 EMBEDDED.add_rate("command, 1 task")
-EMBEDDED.add("put, 1,000 tasks", "put, 1,000 tasks: rate", peers=(PYSYNCOBJ,))
+EMBEDDED.add("command, 1,000 tasks", "command, 1,000 tasks: rate", peers=(PYSYNCOBJ,))
 
 CLIENT = Section("Client, 3 nodes against 3", "Client: ", "s", ETCD)
 CLIENT.add("get", chart="Client get", summary=True)
@@ -94,21 +94,21 @@ CLIENT.add("transact on 2 keys")
 CLIENT.add("free lock")
 CLIENT.add("load in batches of 500")
 
+REPLICAS = Section("Clients against replicated Redis", "replicas: ", "/s", (REDIS_PY,))
+REPLICAS.add("put")
+REPLICAS.add("put, 100 tasks")
+REPLICAS.add("update of 20,000 keys", "replicas: update")
+
 ONE_REDIS = Section("Client, 3 nodes against 1", "Client: ", "s", REDIS_CLIENTS)
 ONE_REDIS.add("get", summary=True)
-ONE_REDIS.add("get, lease read")
-ONE_REDIS.add("get_many of 20")
-ONE_REDIS.add("get_many of 20, lease read")
 ONE_REDIS.add("put", summary=True)
-ONE_REDIS.add("add")
-ONE_REDIS.add("transact on 2 keys")
-ONE_REDIS.add("free lock", peers=(REDIS_PY,))
-ONE_REDIS.add("load in batches of 500")
 
 TASKS = Section("AsyncClient, 3 nodes against 1", "tasks: ", "/s", REDIS_CLIENTS)
 TASKS.add("get, 1 task")
 TASKS.add("get, 100 tasks", summary=True)
 TASKS.add("get of 32 kB, 100 tasks")
+TASKS.add("put, 100 tasks", peers=(GLIDE,), summary=True)
+TASKS.add("put, 100 tasks, through Nginx", peers=(GLIDE,))
 
 ONE_NODE = Section("Clients of one node", "", "/s", REDIS_CLIENTS)
 ONE_NODE.add("Client get, 1 process")
@@ -163,6 +163,7 @@ STARTING.add("attach to an open store", "shared attach", peers=(LIMIT,))
 MEMORY = Section("Memory", "", "B", ("etcd", "Redis"))
 MEMORY.add("empty server", "memory, empty", chart="Memory of an empty server")
 MEMORY.add("server with 100,000 keys", "memory, 100,000 keys")
+MEMORY.add("server with 1,000,000 keys", "memory, 1,000,000 keys")
 MEMORY.add("reader of a directory", "readers: memory", peers=(LIMIT,))
 
 SECTIONS = [
@@ -171,6 +172,7 @@ SECTIONS = [
     REPLICATED,
     EMBEDDED,
     CLIENT,
+    REPLICAS,
     ONE_REDIS,
     TASKS,
     ONE_NODE,

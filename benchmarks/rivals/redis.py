@@ -70,8 +70,8 @@ def versions() -> dict[str, str]:
         {
             "Redis": version(),
             "redis-py": installed("hiredis") and installed("redis"),
-            "valkey-glide": installed("valkey-glide"),
-            "valkey-glide-sync": installed("valkey-glide-sync"),
+            "valkey-glide": installed("valkey-glide", "glide"),
+            "valkey-glide-sync": installed("valkey-glide-sync", "glide_sync"),
         }
     )
     return found if "Redis" in found else {}
@@ -116,11 +116,16 @@ def running(directory: Path, *arguments: str) -> Iterator[tuple[int, int]]:
 
 
 @contextmanager
-def replicated(directory: Path) -> Iterator[Callable[[], int]]:
+def replicated(directory: Path, *arguments: str) -> Iterator[Callable[[], int]]:
     """Run a primary with two replicas, and yield a function that returns its port."""
-    with running(directory, "--repl-diskless-sync", "no") as (port, _), ExitStack() as stack:
+    with (
+        running(directory, "--repl-diskless-sync", "no", *arguments) as (port, _),
+        ExitStack() as stack,
+    ):
         for name in ("replica1", "replica2"):
-            stack.enter_context(running(directory / name, "--replicaof", HOST, str(port)))
+            stack.enter_context(
+                running(directory / name, "--replicaof", HOST, str(port), *arguments)
+            )
         eventually("the replicas connect", lambda: call(port, "WAIT 2 100") == ":2", WAIT_S)
         yield lambda: port
 

@@ -293,7 +293,7 @@ class Database(DictOperations):
         /,
         **more: Bytes,
     ) -> None:
-        """Set keys as `dict.update` does, in as few batches as possible. Each batch is atomic.
+        """Set keys as `dict.update` does, in one batch if they fit. Each batch is atomic.
 
         It reads the whole input into memory before it writes.
         """
@@ -310,7 +310,8 @@ class Database(DictOperations):
             count = 0
             try:
                 with self.batch() as batch:
-                    count = fill_batch(batch, changes[done : done + most])
+                    is_split = done > 0 or len(changes) > most
+                    count = fill_batch(batch, changes[done : done + most], is_split)
                 done += count
                 progress.count += count
             except TooLargeError as error:

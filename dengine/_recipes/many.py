@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Literal, Self
 
 from dengine._model.arguments import check_keys
@@ -57,8 +57,16 @@ class Progress:
             restate_effect(error, f"{self}, and possibly more" if is_unknown else str(self))
 
 
-def fill_batch(batch: BaseBatch, changes: Iterable[tuple[bytes, bytes | None]]) -> int:
-    """Add as many changes as fit, but at least one, and return their number. None deletes."""
+def fill_batch(
+    batch: BaseBatch, changes: Sequence[tuple[bytes, bytes | None]], is_split: bool
+) -> int:
+    """Add as many changes as fit, but at least one, and return their number. None deletes.
+
+    If the call `is_split` into several batches anyway, a client's need not be quite full.
+    """
+    add_quickly = getattr(type(batch), "_add_quickly", None)  # not that of a batch in a wrapper
+    if is_split and add_quickly and not len(batch) and add_quickly(batch, changes):
+        return len(batch)
     try:
         for key, value in changes:
             if value is None:

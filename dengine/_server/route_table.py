@@ -40,9 +40,11 @@ from dengine._server.http.openapi import (
     fields,
     ref,
 )
+from dengine._server.http.puts import PutGroup, PutResults, Puts
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
+    from dengine._core.http.access import Guard
     from dengine._machines.async_runner import AsyncRunner
     from dengine._server.http.routes import Table
     from dengine.config._schema import Config
@@ -60,6 +62,7 @@ class Node(NamedTuple):
     config: Config
     max_watches: int
     machines: Machines | None
+    guard: Guard | None
 
 
 class Route(NamedTuple):
@@ -84,6 +87,8 @@ def describe(_: Request) -> Response:
 
 STRUCTS = (
     Post,
+    PutGroup,
+    PutResults,
     LeaseInfo,
     LeasePage,
     Renewal,
@@ -211,6 +216,20 @@ ROUTES: tuple[Route, ...] = (
             },
             body={JSON: ref("Transaction")},
             errors=[423],
+        ),
+    ),
+    Route(
+        CLIENT,
+        "POST /puts",
+        WRITE,
+        lambda node: with_problems(Puts(node.engine, node.config.limits, node.guard), "bad_json"),
+        Operation(
+            "putKeys",
+            "Make a first attempt at several independent puts",
+            "The outcome of each. Retry a failed one with `PUT /kv/{key}` and its Idempotency-Key.",
+            {JSON: ref("PutResults")},
+            body={JSON: ref("PutGroup")},
+            idempotency_key=False,
         ),
     ),
     Route(
@@ -495,7 +514,8 @@ def client_routes(
     admission: Admission | None = None,
 ) -> Table:
     """Return the routing table of the client port. `runner` enables /machines."""
-    node = Node(engine, config, max_watches, None if runner is None else Machines(engine, runner))
+    machines = None if runner is None else Machines(engine, runner)
+    node = Node(engine, config, max_watches, machines, admission.guard if admission else None)
     if admission is not None and node.machines is not None:
         admission.is_query = node.machines.is_query
     table: dict[str, dict[str, Handler]] = {}

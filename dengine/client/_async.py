@@ -5,11 +5,18 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import closing, suppress
 from itertools import count
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-from dengine._model.arguments import Fence, check_consistency, check_key
+from dengine._api.docstrings import copy_docstrings
+from dengine._model.arguments import (
+    Duration,
+    Fence,
+    LeaseOrId,
+    as_bytes,
+    check_consistency,
+    check_key,
+)
 from dengine._model.types import (
     PAGE_ITEMS,
     Bytes,
@@ -29,13 +36,15 @@ from dengine.client._base import BaseClientWatch
 from dengine.client._commands import kv
 from dengine.client._commands.batch import DEFAULTS, LIMITS, AsyncClientBatch, Limits
 from dengine.client._commands.kv import Request
+from dengine.client._commands.puts import Retry
 from dengine.client._commands.ranges import Rows
 from dengine.client._commands.watch import WatchState
-from dengine.client._connection import Connection, ResponseStream
+from dengine.client._connection import Connection, Response, ResponseStream
 from dengine.client._coroutines import Coroutines
-from dengine.client._groups import MIN_GETS, MIN_TIMEOUT_S, UNREAD, GetGroups, Result
+from dengine.client._deadline import Deadlines
+from dengine.client._groups import ALONE, MIN_CALLS, MIN_TIMEOUT_S, Alone, GetGroups, PutGroups
 from dengine.client._mixins import prefer_mixins
-from dengine.client._retry import FIRST_WAIT_S
+from dengine.client._retry import FIRST_WAIT_S, LATENCY_SAMPLES, open_connection
 from dengine.client._slots import Slots
 from dengine.errors import Error, RequestError
 
@@ -46,12 +55,15 @@ T = TypeVar("T")
 class LoopState:
     """What a client keeps for the event loop that uses it."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, max_calls: int) -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, max_calls: int, deadlines: Deadlines
+    ) -> None:
         self.loop = loop
         self.calls = Slots(max_calls)
         self.leases = Slots(max_calls)  # for leases and locks, which must not wait behind calls
         self.responses = Responses(loop)
-        self.groups = GetGroups(loop)
+        self.gets = GetGroups(loop)
+        self.puts = PutGroups(loop, deadlines)
 
 
 @public
@@ -107,6 +119,43 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
         self._last_loop_state = None
         super()._after_fork()
 
+    async def put(
+        self,
+        key: Bytes,
+        value: Bytes,
+        *,
+        if_revision: int | None = None,
+        ttl: Duration | None = None,
+        lease: LeaseOrId | None = None,
+        fence: Fence | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        if not (if_revision is None and ttl is None and lease is None and fence is None):
+            return await self._request(kv.put(key, value, if_revision, ttl, lease, fence), timeout)
+        data, name = value if type(value) is bytes else as_bytes(value), check_key(key)
+        seconds = self._timeout if timeout is None else self._seconds(timeout)
+        state = self._loop_state()
+        if not state.calls.take():
+            seconds -= await state.calls.wait(seconds)
+        try:
+            if state.calls.taken >= MIN_CALLS and self._may_group(seconds):
+                started = monotonic()
+                if isinstance(result := await state.puts.write(name, data, self._attempt), int):
+                    return result
+                seconds -= min(monotonic() - started, FIRST_WAIT_S)
+                if isinstance(result, Retry):
+                    return await self._drive(result.request(name, data), seconds, state)
+            return await self._drive(kv.put(name, data, None), seconds, state)
+        finally:
+            state.calls.release()
+
+    def _may_group(self, seconds: float) -> bool:
+        return (
+            seconds >= MIN_TIMEOUT_S
+            and self._latency.seconds < FIRST_WAIT_S / 2  # or the group would be too slow
+            and not _tracing.is_active()  # each call has a span of its own
+        )
+
     # ------------------------------------------------------------------------------------ backend
     async def _get(
         self, key: Bytes, default: T, consistency: Consistency | None, timeout: float | None
@@ -119,22 +168,16 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
         if not state.calls.take():
             seconds -= await state.calls.wait(seconds)
         try:
-            value: Result = UNREAD
-            if (
-                state.calls.taken >= MIN_GETS
-                and not state.groups.pause
-                and seconds >= MIN_TIMEOUT_S
-                and self._latency.seconds < FIRST_WAIT_S / 2  # or the group would be too slow
-                and not _tracing.is_active()  # each call has a span of its own
-            ):
+            value: bytes | Alone | None = ALONE
+            if state.calls.taken >= MIN_CALLS and not state.gets.pause and self._may_group(seconds):
                 started = monotonic()
-                value = await state.groups.read(name, consistency, self._attempt)
+                value = await state.gets.read(name, consistency, self._attempt)
                 seconds -= min(monotonic() - started, FIRST_WAIT_S)  # more: the loop was blocked
-            if value is UNREAD:
+            if value is ALONE:
                 value = await self._drive(kv.get(name, None, consistency), seconds, state)
         finally:
             state.calls.release()
-        state.groups.record(value)
+        state.gets.record(value)
         return default if value is None else value
 
     def _batch(
@@ -206,7 +249,7 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
         loop = asyncio.get_running_loop()
         state = self._last_loop_state
         if state is None or state.loop is not loop:
-            state = self._last_loop_state = LoopState(loop, self._max_calls)
+            state = self._last_loop_state = LoopState(loop, self._max_calls, self._deadlines)
         return state
 
     async def _drive(
@@ -223,24 +266,33 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
             raise
         return results[0]
 
-    async def _attempt(self, request: Request[T]) -> T | None:
-        """Return the result of a read, or None if it fails or takes more than FIRST_WAIT_S.
+    async def _attempt(self, request: Request[Any]) -> Response | None:
+        """Send a request once, if a connection is open. Raise TransportError after FIRST_WAIT_S.
 
         Unlike a short timeout, giving up does not count against the node.
         """
-        responses = self._loop_state().responses
-        end = monotonic() + FIRST_WAIT_S
-        results: list[T] = []
-        with suppress(Error), closing(self._steps(request, MIN_TIMEOUT_S, results)) as steps:
-            for step in steps:
-                if (left := end - monotonic()) <= 0:
-                    break
-                if isinstance(step, Connection):
-                    await responses.wait(step)
-                else:
-                    readers, writers, seconds = step
-                    await ready(readers, writers, min(seconds, left))
-        return results[0] if results else None
+        now = started = self._network.now()
+        if (connection := open_connection(self._leader.before(request), now)) is None:
+            return None
+        try:
+            connection.start(request, now)
+            while (response := connection.advance()) is None:
+                if (left := started + FIRST_WAIT_S - now) <= 0:
+                    raise connection.transport_error("no response in time")
+                await ready([connection.fd], [connection.fd] * connection.waits_to_send, left)
+                now = self._network.now()
+        except BaseException:
+            connection.abort()
+            raise
+        connection.last_activity = now
+        if response.status == 200:
+            connection.address.responded = now
+            self._latency.seconds += (now - started - self._latency.seconds) / LATENCY_SAMPLES
+        connection.finish(response)
+        return response
+
+
+copy_docstrings(Coroutines, AsyncClient)
 
 
 class AsyncItems(AsyncRangeIterator[T]):

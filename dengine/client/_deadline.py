@@ -67,6 +67,10 @@ class Deadlines:
         self.network = network
         self.current = Deadline()
 
+    def is_due(self, now: float) -> bool:
+        """Return whether the next write must fetch a deadline."""
+        return now >= self.current.refresh_at or time.time() >= self.current.wall_expires
+
     def write(
         self,
         send_write: Send[T],
@@ -79,7 +83,7 @@ class Deadlines:
         now = self.network.now()
         try:
             if request.deadline is None:
-                if now >= self.current.refresh_at or time.time() >= self.current.wall_expires:
+                if self.is_due(now):
                     timeout -= yield from self.fetch(endpoints, timeout)
                     now = self.network.now()
                 request.deadline = self.current.header

@@ -75,6 +75,15 @@ class Latency:
     seconds = 0.0
 
 
+def open_connection(endpoints: Sequence[Endpoint], now: float) -> Connection[Address] | None:
+    """Return an idle connection to the first healthy address, if there is one."""
+    for endpoint in endpoints:
+        for address in endpoint.addresses:
+            if not address.failed:
+                return address.reuse(now)
+    return None
+
+
 def send(
     network: Network,
     endpoints: Sequence[Endpoint],
@@ -94,14 +103,8 @@ def send(
     error = None
     try:
         # With a short timeout, the attempt on the next node is due before FIRST_WAIT_S has passed.
-        for endpoint in endpoints if timeout >= FIRST_WAIT_S * (len(endpoints) + 1) else ():
-            for address in endpoint.addresses:
-                if not address.failed:
-                    first = address.reuse(started)
-                    break
-            else:
-                continue
-            break
+        if timeout >= FIRST_WAIT_S * (len(endpoints) + 1) and request.unknown_since is None:
+            first = open_connection(endpoints, started)
         if first is not None:
             first.start(request, started)
             try:
@@ -115,7 +118,7 @@ def send(
                 ):
                     connection = first
                     first = None
-                    connection.last_activity = address.responded = now = network.now()
+                    connection.last_activity = connection.address.responded = now = network.now()
                     connection.finish(response)
                     latency.seconds += (now - started - latency.seconds) / LATENCY_SAMPLES
                     results.append(decode(request, response))
@@ -154,6 +157,9 @@ class RetryLoop(Generic[T]):
         self.targets = Targets(endpoints)
         self.window = RetryWindow(request.write)
         self.failures = Failures(request.write)
+        if request.unknown_since is not None:
+            self.window.count_attempt(request.unknown_since)
+            self.failures.record_lost_response()
         self.lookups = Lookups()
         self.probes = Probes()
         self.in_flight: dict[int, Connection[Address]] = {}  # the attempts, by descriptor

@@ -17,7 +17,7 @@ from tests.support.engines import run, until
 
 SETTINGS = {"raft.read_consistency.default_policy": "LinearizableRead", "limits.key_bytes": 300}
 KEYS = [b"app/%d\xff" % i for i in range(40)]
-FIRST_GROUPED = _groups.MIN_GETS - 1  # of concurrent gets; the earlier ones find the client idle
+FIRST_GROUPED = _groups.MIN_CALLS - 1  # of concurrent gets; the earlier ones find the client idle
 
 
 class Recording(AsyncClient):
@@ -29,10 +29,14 @@ class Recording(AsyncClient):
         self.paths.append(request.path)
         return super()._steps(request, timeout, results)
 
+    def _attempt(self, request):
+        self.paths.append(request.path)
+        return super()._attempt(request)
+
     def groups(self):
         """Return how many groups were sent since the last call."""
         paths, self.paths = self.paths, []
-        return sum(path.startswith("/txn") for path in paths)
+        return sum(path.startswith(("/txn", "/puts")) for path in paths)
 
     def start(self, keys=KEYS, **options):
         return [asyncio.create_task(self.get(key, **options)) for key in keys]
@@ -46,7 +50,7 @@ def _regardless_of_speed(monkeypatch):
     monkeypatch.setattr("dengine.client._tracing.is_active", lambda: False)
     monkeypatch.setattr("dengine.client._async.FIRST_WAIT_S", 20)
     monkeypatch.setattr(_groups, "SETTINGS_CACHE_S", 1000)
-    monkeypatch.setattr(_groups, "PAUSE_GETS", len(KEYS))
+    monkeypatch.setattr(_groups, "PAUSE_CALLS", len(KEYS))
 
 
 @pytest.fixture(scope="module")

@@ -123,7 +123,7 @@ def run_in_namespaces(module: str, root: Path):
 )
 def test_retry_that_arrives_seconds_after_a_paused_machine_resumes(tmp_path: Path) -> None:
     found = run_in_namespaces("tests.http.paused", tmp_path)
-    assert found == {"put": [503, "newer"], "txn": [503, "newer"]}
+    assert found == {"put": [503, "newer"], "txn": [503, "newer"], "group": [200, "newer"]}
 
 
 @pytest.mark.long

@@ -75,7 +75,7 @@ def groups(monkeypatch):
     counts = Counter()
     monkeypatch.setattr(test_simulated, "client_in", client_in)
     monkeypatch.setattr(selectors, "DefaultSelector", selectors.SelectSelector)  # no descriptor
-    monkeypatch.setattr("dengine.client._groups.PAUSE_GETS", 0)
+    monkeypatch.setattr("dengine.client._groups.PAUSE_CALLS", 0)
     monkeypatch.setattr("dengine.client._tracing.is_active", lambda: False)
     return counts
 

@@ -25,9 +25,11 @@ from tests.support.cluster import START_S, eventually
 RETENTION_MS = 40_000  # idle connections stay open for 11 s
 DELAY_S = 5.0
 PAUSED, OTHER = 1, 3
-WRITES = {  # a compiled route and a Python handler
+GROUPED = {"key_base64": "Z3JvdXA=", "value_base64": "b2xk", "idempotency_key": "group"}
+WRITES = {  # a compiled route and Python handlers
     "put": ("PUT", "/kv/put", "old"),
     "txn": ("POST", "/txn", '{"then": [{"put": {"key": "txn", "value": "old"}}]}'),
+    "group": ("POST", "/puts", json.dumps({"puts": [GROUPED]})),
 }
 
 
@@ -54,7 +56,7 @@ def run_scenario(network: Network, pid: int, paused_ns: Path) -> dict[str, tuple
     for key, request in WRITES.items():
         with contextlib.closing(connect(other)) as retry:
             for connection in (waiting[key], retry):
-                connection.request(*request, {"Idempotency-Key": key})
+                connection.request(*request, {} if key == "group" else {"Idempotency-Key": key})
             assert retry.getresponse().status == 200
         assert send(other, HTTP, "PUT", key, "newer")[0] == 200
     result = write(other, "last")

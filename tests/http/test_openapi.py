@@ -148,6 +148,8 @@ def test_responses_of_every_route(call: CheckedClient) -> None:
     for query in ("", "?limit=1", "?limit=2", "?keys=1", "?count=1"):
         call("GET /kv", query=query)
     call("GET /kv", headers={"Accept": "application/x-ndjson"})
+    put = {"key_base64": "Yw==", "value_base64": "", "idempotency_key": "once"}
+    call("POST /puts", {"puts": [put, put | {"value_base64": "/w=="}]})
     call("GET /watch", query="?since=1")
     call("POST /txn", {}, "?consistency=unknown")
 

@@ -2278,4 +2278,57 @@ MUTANTS = {
     1566: Mutant(
         "a saved cycle is not loaded back", "State machines", ("tests/machines/test_cycles.py",)
     ),
+    1570: Mutant(
+        "a grouped put has another command than a single one",
+        "Clients",
+        ("tests/client/test_put_groups.py::test_either_route_recognizes_a_retry_of_the_other",),
+    ),
+    1571: Mutant(
+        "a lost group does not count as an attempt",
+        "Clients",
+        (
+            "tests/client/test_put_groups.py::test_what_a_group_tells_about_a_put_whose_retry_is_refused",
+        ),
+    ),
+    1572: Mutant(
+        "the retry window starts after a lost group",
+        "Clients",
+        ("tests/client/test_put_groups.py::test_retry_window_starts_with_the_group",),
+    ),
+    1573: Mutant(
+        "a refusal in a group is final behind a proxy",
+        "Clients",
+        (
+            "tests/client/test_put_groups.py::test_what_a_group_tells_about_a_put_whose_retry_is_refused",
+        ),
+    ),
+    1574: Mutant(
+        "a group is sent without a deadline",
+        "Clients",
+        (
+            "tests/client/test_put_groups.py::test_what_a_group_tells_about_a_put_whose_retry_is_refused",
+        ),
+    ),
+    1575: Mutant(
+        "a node gives grouped puts no deadline",
+        "Clients",
+        (
+            "tests/client/test_retry_window.py::test_retry_that_arrives_seconds_after_a_paused_machine_resumes",
+        ),
+    ),
+    1576: Mutant(
+        "the keys of a group are not authorized",
+        "Clients",
+        ("tests/client/test_put_groups.py::test_forbidden_key_and_a_lost_leader",),
+    ),
+    1577: Mutant(
+        "the keys of a group may exceed the limit",
+        "Clients",
+        ("tests/client/test_put_groups.py::test_limits_apply_to_each_put",),
+    ),
+    1578: Mutant(
+        "metrics leave out combined calls",
+        "Clients",
+        ("tests/client/test_put_groups.py::test_metrics_count_each_call",),
+    ),
 }

@@ -203,6 +203,7 @@ cdef class HttpServer:
     cdef size_t pending_bytes   # bytes of writes not yet started, complete or partial
     cdef uint32_t max_pipeline
     cdef uint64_t counts[KINDS][PROBLEMS]       # responses sent
+    cdef object combined        # a Counter of the calls within requests, by (route, status, code)
     cdef dict handled           # number of handler responses by (status, code)
     cdef object find            # see RequestReader
     cdef public object translate    # see put_translated; None for RFC 9457 problems

@@ -1,5 +1,5 @@
 import asyncio
-from collections.abc import Callable, Coroutine, Set
+from collections.abc import Callable, Coroutine, Mapping, Set
 from socket import socket
 
 from dengine._core.http.access import Caller, Guard
@@ -66,6 +66,9 @@ class ResponseWriter:
 
     def end(self, last: bytes, status: int, code: str) -> None:
         """Write the last bytes of the response, and count it under this status and code."""
+
+    def count(self, calls: Mapping[tuple[str, int, str], int]) -> None:
+        """Count the calls that a client has combined in this request."""
 
     def send_problem(self, problem: int) -> None:
         """Respond with a predefined problem. Nothing may have been written yet."""

@@ -182,6 +182,10 @@ cdef class ResponseWriter:
             if unlikely(slot.head is not None):
                 slot.connection.record_trace(slot.head, what, 0)
 
+    def count(self, calls):
+        if self.slot is not None:
+            self.slot.connection.server.combined.update(calls)
+
     def send_problem(self, int problem):
         cdef Slot slot = self.slot
         cdef HttpServer server
@@ -1023,6 +1027,7 @@ cdef class HttpServer:
         self.memory = memory
         self.single_request = single_request
         self.handled = {}
+        self.combined = Counter()
         self.loop = asyncio.get_running_loop()
         # The health port may run in an application's loop, which expects ordinary tasks.
         self.tasks = self.loop if single_request else Tasks(self.loop)
@@ -1071,7 +1076,7 @@ cdef class HttpServer:
             for problem in range(PROBLEMS):
                 if count := self.counts[<int>kind][<int>problem]:
                     found[(name, *title(problem))] += count
-        return dict(found)
+        return dict(found + self.combined)
 
     def flush_traces(self):
         """Pass the pending batch to the tracer."""

@@ -21,6 +21,7 @@ from dengine._security.callers import OPERATOR, find_caller, parse_authorization
 from dengine._security.permissions import forbidden
 from dengine._security.tokens import OPERATOR_NAME, hashed, token_error
 from dengine._server.http.handler import (
+    PUTS_PATH,
     Handler,
     Request,
     Response,
@@ -85,6 +86,7 @@ class Admission:
 
         async def admit(request: Request) -> Response | Problem:
             may_be_stale = stale or self.is_stale_read(request)
+            may_be_stale |= request.path == PUTS_PATH  # its handler then refuses every put
             if not (may_be_stale or self.guard.is_current) and request.caller.name:
                 may_be_stale = await is_eventual_txn(request)
             caller = await self.identify(request, stale=may_be_stale)

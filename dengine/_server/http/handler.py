@@ -33,6 +33,7 @@ from dengine._model.outcomes import OUTCOMES, sentence
 from dengine.errors import Error, RequestError, TooLargeError
 
 KEY = re.compile(r"[!-~]{1,255}")
+PUTS_PATH = "/puts"  # its Idempotency-Keys are in the body, and it never waits for a leader
 MAX_JSON_VALUES = 250_000  # per body: 25 for each operation of the largest transaction
 INLINE_BYTES = 64 << 10  # JSON up to this size is processed on the event loop, in a few ms
 T = TypeVar("T")
@@ -71,6 +72,8 @@ class Response(msgspec.Struct, frozen=True):
     size: int | None = None  # length of a stream in bytes, if known
     endless: bool = False  # a stream that runs until the client leaves or the server stops
     head_first: bool = False  # send a stream's headers at once, not with its first piece
+    # The calls that a client combined in the request, by the metrics' route, status and code.
+    calls: Mapping[tuple[str, int, str], int] = {}
     audited: Mapping[str, object] = {}  # further fields for the audit log
 
 

@@ -9,6 +9,7 @@ import msgspec
 from dengine._core.node import status
 from dengine._server.http.handler import Request, Response
 from dengine._server.http.idempotency import deadline_times
+from dengine._server.http.puts import MAX_PUTS
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
 class NodeLimits(msgspec.Struct):
     """The maximum sizes of a key, a value and a request body, and the cluster version (`level`).
 
-    `consistency` is the default of this node's reads.
+    `consistency` is the default of this node's reads, and `puts` how many POST /puts takes.
     """
 
     key_bytes: int
@@ -26,6 +27,7 @@ class NodeLimits(msgspec.Struct):
     body_bytes: int
     level: int
     consistency: str
+    puts: int = MAX_PUTS
 
 
 class Limits:

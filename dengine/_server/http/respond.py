@@ -11,6 +11,7 @@ from dengine._core.calls.engine import write_expires_ms
 from dengine._core.http.response import Problem, head_of
 from dengine._core.http.server import ResponseWriter
 from dengine._server.http.handler import (
+    PUTS_PATH,
     AbortResponse,
     Handler,
     Request,
@@ -45,7 +46,9 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
     current.set(hold := Hold())
     try:
         writes = request.method not in ("GET", "HEAD")
-        if is_keyed := writes and "idempotency-key" in request.headers:
+        if is_keyed := writes and (
+            "idempotency-key" in request.headers or request.path == PUTS_PATH
+        ):
             write_expires_ms.set(writer.expires_ms)
         while True:  # as in `Hold.run`, which would add two coroutines to every request
             if is_keyed and writer.is_late:
@@ -56,6 +59,8 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
                     response = await response
                 if not isinstance(response, Response):
                     return writer.send_problem(response)
+                if response.calls:
+                    writer.count(response.calls)
                 if isinstance(response.body, bytes):
                     if len(response.body) <= SMALL:
                         return writer.finish(response)

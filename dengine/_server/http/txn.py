@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from contextlib import suppress
 from typing import TYPE_CHECKING
 from urllib.parse import parse_qs
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
     from dengine._model.types import Consistency
     from dengine.config._schema import Limits
 
+NO_KEY = 404, OUTCOMES["NO_KEY"].code
 BOUNDS = ("prefix", "start", "end", "limit")
 USUAL_QUERIES: dict[str, Consistency] = {  # quicker than `parse_query`
     "": "linearizable",
@@ -82,6 +84,7 @@ class Transactions:
         return Response(
             parts[0] if len(parts) == 1 else body_of(map(encode_part, parts)),
             headers={"Dengine-Revision": str(result.revision)},
+            calls=as_gets(result) if "dengine-combined" in request.headers else {},
         )
 
     def parse(self, request: Request) -> tuple[Operations, Operations, bytes]:
@@ -138,6 +141,13 @@ class Deletions:
             encode({"revision": revisions[-1], "deleted": deleted}),
             headers={"Dengine-Revision": str(revisions[-1])},
         )
+
+
+def as_gets(result: TxnResult) -> Counter[tuple[str, int, str]]:
+    """Count the reads that an AsyncClient has combined, as if each had been a request."""
+    rows = result.results or []
+    missing = rows.count(None)
+    return +Counter({("get", 200, "ok"): len(rows) - missing, ("get", *NO_KEY): missing})
 
 
 def parse_query(query: str) -> Consistency:

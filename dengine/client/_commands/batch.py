@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple, Self
 
 from dengine._model.arguments import Fence, as_bytes
@@ -37,6 +38,7 @@ class Limits(NamedTuple):
     level: int = 2
     key_bytes: int = MAX_KEY_BYTES
     consistency: str | None = None  # the default of its reads, which nodes report from 0.7 on
+    puts: int | None = None  # how many POST /puts takes, from 0.8 on
 
 
 DEFAULTS = Limits()
@@ -94,6 +96,20 @@ class Changes(BaseBatch):
 
     def __len__(self) -> int:
         return len(self._changes)
+
+    def _add_quickly(self, changes: Iterable[tuple[bytes, bytes | None]]) -> int:
+        """Fill an empty batch only as far as base64 fits, so that nothing is encoded twice."""
+        json, added, room = self._json, self._changes, ROOM
+        for key, value in islice(changes, self._max_changes):
+            size = len(key) + len(value or b"")
+            room -= size * 4 // 3 + CHANGE_BYTES + 1
+            if room < 0 or size > MIB or not 0 < len(key) <= MAX_KEY_BYTES:
+                break
+            self._data += size
+            added.append(
+                json.Delete(json.Key(key)) if value is None else json.Put(json.Pair(key, value))
+            )
+        return len(added)
 
     def _add(self, change: Change, key: int, value: int) -> None:
         count = len(self._changes)

@@ -58,6 +58,7 @@ class Request(Generic[T]):
     is_eventual: bool = False  # its query asks for eventual consistency; see LeaderSearch.before
     deadline: str | None = None  # the header of all attempts, once it is chosen; see _deadline.py
     may_renew: bool = True  # it may get another deadline
+    unknown_since: float | None = None  # when it was sent in a group, if that may have applied it
 
     _replace = replace
 

@@ -47,6 +47,15 @@ class Pair(Key):
     value_base64: bytes
 
 
+class GroupedPut(Pair):
+    idempotency_key: str
+
+
+class PutResults(msgspec.Struct):
+    revisions: list[int]
+    codes: list[str]
+
+
 class Put(msgspec.Struct, gc=False):
     put: Pair
 
@@ -57,6 +66,7 @@ class Delete(msgspec.Struct, gc=False):
 
 Change = Put | Delete
 decode_rows = msgspec.json.Decoder(Row).decode_lines
+decode_put_results = msgspec.json.Decoder(PutResults).decode
 decode_page = msgspec.json.Decoder(Page).decode
 decode_reads = msgspec.json.Decoder(Reads).decode
 
