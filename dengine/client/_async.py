@@ -42,7 +42,15 @@ from dengine.client._commands.watch import WatchState
 from dengine.client._connection import Connection, Response, ResponseStream
 from dengine.client._coroutines import Coroutines
 from dengine.client._deadline import Deadlines
-from dengine.client._groups import ALONE, MIN_CALLS, MIN_TIMEOUT_S, Alone, GetGroups, PutGroups
+from dengine.client._groups import (
+    ALONE,
+    LARGE_BYTES,
+    MIN_CALLS,
+    MIN_TIMEOUT_S,
+    Alone,
+    GetGroups,
+    PutGroups,
+)
 from dengine.client._mixins import prefer_mixins
 from dengine.client._retry import FIRST_WAIT_S, LATENCY_SAMPLES, open_connection
 from dengine.client._slots import Slots
@@ -138,9 +146,13 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
         if not state.calls.take():
             seconds -= await state.calls.wait(seconds)
         try:
-            if state.calls.taken >= MIN_CALLS and self._may_group(seconds):
-                started = monotonic()
-                if isinstance(result := await state.puts.write(name, data, self._attempt), int):
+            if (
+                state.calls.taken >= MIN_CALLS
+                and len(data) <= LARGE_BYTES
+                and self._may_group(seconds)
+                and (grouped := state.puts.write(name, data, started := monotonic(), self._attempt))
+            ):
+                if type(result := await grouped) is int:
                     return result
                 seconds -= min(monotonic() - started, FIRST_WAIT_S)
                 if isinstance(result, Retry):

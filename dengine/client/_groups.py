@@ -28,7 +28,7 @@ from dengine.client._deadline import Deadlines
 from dengine.client._retry import decode, is_result
 from dengine.errors import Error
 
-MIN_CALLS = 8  # for fewer, a group costs the node more than their own requests
+MIN_CALLS = 8  # in flight, from which a client is busy enough to form groups
 MAX_CALLS = 50  # so that the node can serve one group while the client handles another
 MIN_TIMEOUT_S = 1.0  # a call with less has no time to spare for a group that fails
 LARGE_BYTES = 4096  # of a value that is quicker to transfer without JSON
@@ -49,6 +49,8 @@ Attempt = Callable[[Request[Any]], Awaitable[Response | None]]
 
 class Groups(ABC, Generic[Call, T]):
     """One kind of group, of one client in one event loop. The first call of a group sends it."""
+
+    min_size: int  # a smaller group costs more than the requests that it replaces
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
@@ -85,7 +87,7 @@ class Groups(ABC, Generic[Call, T]):
         try:
             await self.collect(group)
             group = {future: call for future, call in group.items() if not future.cancelled()}
-            if len(group) >= MIN_CALLS:
+            if len(group) >= self.min_size:
                 await self.request([*group.values()], results, attempt)
         except (TransportError, Error):
             self.pause = PAUSE_CALLS
@@ -106,6 +108,8 @@ class Groups(ABC, Generic[Call, T]):
 
 
 class GetGroups(Groups[bytes, bytes | None]):
+    min_size = 8
+
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(loop)
         self.pause = PAUSE_CALLS
@@ -145,23 +149,25 @@ class GetGroups(Groups[bytes, bytes | None]):
 
 
 class PutGroups(Groups[Pair, int | Retry]):
+    min_size = 2
+
     def __init__(self, loop: asyncio.AbstractEventLoop, deadlines: Deadlines) -> None:
         super().__init__(loop)
         self.deadlines = deadlines
 
-    async def write(self, key: bytes, value: bytes, attempt: Attempt) -> int | Retry | Alone:
-        """Write the key as part of a group, if the nodes take groups and this put."""
+    def write(
+        self, key: bytes, value: bytes, now: float, attempt: Attempt
+    ) -> Awaitable[int | Retry | Alone] | None:
+        """Write the key as part of a group. Return None unless the nodes take it in one."""
         if self.pause:
             self.pause -= 1
-            return ALONE
-        if monotonic() >= self.settings_expire:
-            return await self.refresh_settings(attempt)
+            return None
+        if now >= self.settings_expire:
+            return self.refresh_settings(attempt)
         settings = self.settings
-        if (settings.puts or 0) < MAX_CALLS or len(key) > settings.key_bytes:
-            return ALONE
-        if len(value) > LARGE_BYTES or len(value) > settings.value_bytes:
-            return ALONE
-        return await self.join((key, value), attempt)
+        if not settings.puts or len(key) > settings.key_bytes or len(value) > settings.value_bytes:
+            return None
+        return self.join((key, value), attempt)
 
     async def request(
         self, calls: list[Pair], results: list[int | Retry | Alone], attempt: Attempt

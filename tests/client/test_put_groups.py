@@ -134,7 +134,7 @@ def test_each_put_has_its_own_revision(node, uv):
 def test_puts_that_go_alone(node):
     async def main():
         async with busy_writer(node.http) as client:
-            await write(client, KEYS[: FIRST_GROUPED + 2])
+            await write(client, KEYS[: FIRST_GROUPED + 1])
             for options in (
                 {"ttl": 600},
                 {"if_revision": 1},

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, cast
 
 import msgspec
 from msgspec import Meta
@@ -72,7 +72,7 @@ class Puts:
             puts = decode(without_bom(request.body)).puts
         except (ValueError, RecursionError) as error:
             raise RequestError(f"invalid puts: {str(error)[:200]}; nothing was changed") from None
-        if not all(KEY.fullmatch(put.idempotency_key) for put in puts):
+        if not all(map(KEY.fullmatch, [put.idempotency_key for put in puts])):
             raise RequestError("an idempotency_key must have 1 to 255 visible ASCII characters")
         # The caller would not wait for long, and so get an unknown outcome in place of a refusal.
         if not can_propose(self.engine) or (self.guard and not self.guard.is_current):
@@ -94,16 +94,15 @@ class Puts:
 
 def response_for(results: Sequence[int | str], echoed: bytes | None) -> Response:
     """The request's own Idempotency-Key is returned, since it reveals a proxy that retries."""
-    revisions = [each if isinstance(each, int) else 0 for each in results]
-    outcomes = [
-        ("put", 200, "ok")
-        if isinstance(each, int)
-        else ("put", OUTCOMES[each].http, OUTCOMES[each].code)
-        for each in results
-    ]
+    failures = {at: OUTCOMES[each] for at, each in enumerate(results) if type(each) is str}
+    revisions, codes = cast(list[int], [*results]), ["ok"] * len(results)
+    calls = Counter({("put", 200, "ok"): len(results) - len(failures)})
+    for at, row in failures.items():
+        revisions[at], codes[at] = 0, row.code
+        calls["put", row.http, row.code] += 1
     return Response(
-        msgspec.json.encode(PutResults(revisions, [code for _, _, code in outcomes])),
+        msgspec.json.encode(PutResults(revisions, codes)),
         headers={"Dengine-Revision": str(max(revisions))}
         | ({"Idempotency-Key": echoed.decode()} if echoed else {}),
-        calls=Counter(outcomes),
+        calls=calls,
     )

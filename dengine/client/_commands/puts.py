@@ -40,6 +40,8 @@ def request(pairs: list[Pair], lost: list[Retry]) -> Request[list[int | Retry]]:
             is_unknown = problem.spec.data is Data.UNKNOWN or problem.code == "not_found"
             return [each if is_unknown else replace(each, unknown_since=None) for each in lost]
         found = json.decode_put_results(response.body)
+        if all(found.revisions) and len(found.revisions) == len(lost):
+            return [*found.revisions]
         return [
             revision
             or (each if may_be_applied(code, response) else replace(each, unknown_since=None))
