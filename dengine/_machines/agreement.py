@@ -40,7 +40,8 @@ log = logging.getLogger("dengine.machines")
 class Agreement:
     """Sends a runner's internal commands. Its methods run in `loop`, unless noted otherwise.
 
-    `append` appends an encoded command to the log, and `wake` schedules a step of the runner.
+    `append` appends an encoded command to the log. So does `append_quietly`, whose future resolves
+    only on failure. `wake` schedules a step of the runner.
     """
 
     driver: Driver  # set once the node is open
@@ -51,11 +52,13 @@ class Agreement:
         runner: Runner,
         loop: asyncio.AbstractEventLoop,
         append: Callable[[bytes], asyncio.Future[int]],
+        append_quietly: Callable[[bytes], asyncio.Future[int]],
         wake: Callable[[], None],
     ) -> None:
         self.runner = runner
         self.loop = loop
         self.append = append
+        self.append_quietly = append_quietly
         self.wake = wake
         self.caught_up = False  # the node has seen the whole log since it started
         self.transfer: asyncio.Task[None] | None = None  # sends our state to another node
@@ -99,8 +102,9 @@ class Agreement:
                 record = runner.outcomes(lambda number: overdue or is_own(number))
             if record is not None:
                 self.sent = view
+                append = self.append if self.full else self.append_quietly
                 with contextlib.suppress(Error):
-                    self.append(record).add_done_callback(self.recorded)
+                    append(record).add_done_callback(self.recorded)
 
         if is_current and verdicts.requests and self.transfer is None:
             oldest_request = min(verdicts.requests.values())

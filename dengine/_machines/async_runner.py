@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from dengine._core.calls.machine_loop import CommandContext, release
+from dengine._core.calls.machine_loop import CommandContext, is_only_success, release
 from dengine._core.calls.machines import (
     attach_runner,
     build_command,
@@ -23,6 +23,7 @@ from dengine._core.calls.machines import (
     members,
     propose,
     propose_once,
+    propose_quietly,
     stop_node,
 )
 from dengine._core.node.status import has_writes
@@ -31,6 +32,7 @@ from dengine._machines.base import Machine, Method
 from dengine._machines.command_results import outcome_unknown, run_query
 from dengine._machines.divergence import DivergenceDetector, run_in_child
 from dengine._machines.runner import Runner
+from dengine._machines.verdicts import OUTCOMES
 from dengine._machines.versions import ANNOUNCE, key_of
 from dengine._model.outcomes import failure
 from dengine.errors import CLOSED, ClosedError, Error, RequestError, UnavailableError
@@ -61,7 +63,11 @@ class AsyncRunner:
         self.versions = self.runner.versions
         self.loop = asyncio.get_running_loop()
         self.agreement = Agreement(
-            self.runner, self.loop, lambda data: propose_once(self.engine, data), self.schedule_step
+            self.runner,
+            self.loop,
+            lambda data: propose_once(self.engine, data),
+            lambda data: propose_quietly(self.engine, data),
+            self.schedule_step,
         )
         self.results: dict[int, asyncio.Future[object]] = {}  # callers, by command number
         self.waiting: dict[asyncio.Future[object], tuple[int, bool]] = {}  # see `wait_settled`
@@ -81,7 +87,7 @@ class AsyncRunner:
     # ---------------------------------------------------------------------------------- life cycle
     def attach(self, driver: Driver) -> None:
         self.driver = self.agreement.driver = driver
-        attach_runner(driver, self.schedule_step)
+        attach_runner(driver, self.on_commands)
 
     async def replay(self, engine: EngineBase) -> None:
         """Run the commands that the node has applied. Raise if the program cannot replay them."""
@@ -193,12 +199,26 @@ class AsyncRunner:
             resolve(waiter, command_error.again() if own else query_error, ok=False)
 
     # ---------------------------------------------------------------------------------- scheduling
+    def on_commands(self) -> None:
+        """Called by the node. A record of successes that no caller awaits is left to the timer."""
+        runner = self.runner
+        if (
+            self.results
+            or self.waiting
+            or self.timer is None
+            or runner.undecided
+            or not is_only_success(get_machine_log(self.driver), runner.verdicts.read, OUTCOMES)
+        ):
+            self.schedule_step()
+
     def schedule_step(self) -> None:
         """Schedule `step`, because commands have arrived or a save has finished. Thread-safe."""
         if not self.scheduled:
             self.scheduled = True
-            with contextlib.suppress(RuntimeError):  # the loop was closed with its engine
+            try:
                 self.loop.call_soon_threadsafe(self.step)
+            except RuntimeError:  # the loop was closed with its engine
+                return
 
     def step(self) -> None:
         """Run queued commands for one time slice, and wake the callers that are done."""

@@ -24,6 +24,9 @@ def settled_number(command: bytes) -> int | None:
 def look_ahead(log: MachineLog, verdicts: Any) -> None:
     """Feed `verdicts` (_machines/verdicts.py) the commands that it has not read yet."""
 
+def is_only_success(log: MachineLog, read: int, key: bytes) -> bool:
+    """Return whether all that follows `read` is one record of outcomes, without any failure."""
+
 def release(
     held: deque[Any],
     settled: int,

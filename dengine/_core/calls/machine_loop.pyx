@@ -85,6 +85,14 @@ def look_ahead(MachineLog log not None, verdicts) -> None:
     verdicts.confirmed = confirmed
 
 
+def is_only_success(MachineLog log not None, uint64_t read, bytes key not None) -> bool:
+    """Return whether all that follows `read` is one record of outcomes, without any failure."""
+    if log.released != read + 1 or read < log.state_number:
+        return False
+    cdef bytes command = log.commands[read - log.state_number]
+    return command[1:1 + command[0]] == key and command.endswith(b"\x90\x90")    # two empty lists
+
+
 def release(held, uint64_t settled, results, loop, deliver) -> None:
     """Pass the `held` results of the commands up to `settled` to their waiters in `results`."""
     cdef list finished = []

@@ -32,6 +32,9 @@ def propose_once(
     A retry resolves to the number of the first attempt.
     """
 
+def propose_quietly(engine: EngineBase, payload: bytes) -> asyncio.Future[int]:
+    """Propose a command. The future resolves only if that fails, which saves waking its loop."""
+
 def propose_sync(store: LocalStore, payload: bytes) -> int:
     """Propose a command, wait until it is applied, and return its number."""
 

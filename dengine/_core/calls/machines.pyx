@@ -43,6 +43,11 @@ cdef class NumberCall(AsyncCall):
         return AsyncCall.done(self, &result)
 
 
+cdef class QuietCall(AsyncCall):
+    cdef int done(self, const Outcome *outcome) except -1:
+        return 0 if outcome.status == OK else AsyncCall.done(self, outcome)
+
+
 def propose(EngineBase engine not None, dict results not None, bytes payload not None,
             timeout=None, bytes session=None):
     """Propose a command, and store the returned future in `results` under the command's number."""
@@ -69,6 +74,14 @@ def propose_once(EngineBase engine not None, bytes payload not None, bytes diges
     elif digest is not None:
         call.command = encode_keyed(call.command, digest)
     return engine.begin(call, timeout)
+
+
+def propose_quietly(EngineBase engine not None, bytes payload not None):
+    """Propose a command. The future resolves only if that fails, which saves waking its loop."""
+    cdef QuietCall call = QuietCall.__new__(QuietCall)
+    call.op = MACHINE_COMMAND
+    call.command = encode_machine_command(payload)
+    return engine.begin(call, None)
 
 
 def propose_sync(LocalStore store not None, bytes payload not None) -> int:
