@@ -6,6 +6,9 @@ from dengine._model.outcomes import Operations
 EXAMPLE: str
 PUTS: bytes  # how a client's batch begins
 
+def read_puts(body: bytes) -> tuple[Operations, Operations, Operations] | None:
+    """A quick `read_txn` for a client's batch of puts. Return None for anything else."""
+
 def read_txn(body: bytes) -> tuple[Operations, Operations, Operations]:
     """Return `compare`, `then` and `otherwise`, with their base64 fields decoded.
     Their contents are valid only once `build_txn` has accepted them.

@@ -13,6 +13,7 @@ from dengine.errors import RequestError
 
 cdef enum:
     DEPTH = 7                   # JSON nesting down to a comparison in a nested transaction
+    MAX_PUTS_BYTES = 2 << 20    # such a batch of puts cannot have too many values to decode
 
 EXAMPLE = '{"compare": [{"key": "a", "revision": 5}], "then": [{"delete": {"key": "a"}}]}'
 cdef frozenset LISTS = frozenset(("compare", "then", "otherwise"))
@@ -32,13 +33,17 @@ Put = exact("Put", ("put", exact("Pair", ("key_base64", bytes), ("value_base64",
 cdef object decode_puts = Decoder(exact("Puts", ("then", list[Put]))).decode
 
 
+def read_puts(bytes body not None):
+    if len(body) > MAX_PUTS_BYTES or not body.startswith(PUTS):
+        return None
+    try:
+        pairs = [each.put for each in decode_puts(body).then]
+    except ValueError:                          # it has more, or an error to be explained
+        return None
+    return (), [{"put": {"key": p.key_base64, "value": p.value_base64}} for p in pairs], ()
+
+
 def read_txn(bytes body not None) -> tuple:
-    if body.startswith(PUTS):
-        try:
-            pairs = [each.put for each in decode_puts(body).then]
-            return (), [{"put": {"key": p.key_base64, "value": p.value_base64}} for p in pairs], ()
-        except ValueError:                      # it has more, or an error to be explained
-            pass
     cdef object data = decode(body)
     if type(data) is not dict or not LISTS.issuperset(data):
         raise RequestError("the body must be an object with only compare, then and otherwise; "

@@ -15,7 +15,7 @@ from dengine._core.calls.engine import EngineBase, write_expires_ms
 from dengine._core.calls.writes import TxnResult, Write
 from dengine._core.http.access import UNRESTRICTED
 from dengine._core.http.body import without_bom
-from dengine._core.http.txn_json import EXAMPLE, PUTS, read_txn, response_parts
+from dengine._core.http.txn_json import EXAMPLE, PUTS, read_puts, read_txn, response_parts
 from dengine._core.store.txn import estimate_results, evaluate, is_read_only
 from dengine._core.store.txn_builder import (
     build_delete_range,
@@ -90,8 +90,10 @@ class Transactions:
     def parse(self, request: Request) -> tuple[Operations, Operations, bytes]:
         """Validate and authorize the transaction. Return its two branches and its command."""
         try:
-            check_json_size(body := without_bom(request.body))
-            compare, then, otherwise = read_txn(body)
+            if (parts := read_puts(body := without_bom(request.body))) is None:
+                check_json_size(body)
+                parts = read_txn(body)
+            compare, then, otherwise = parts
         except (ValueError, RecursionError) as error:
             raise RequestError(
                 f"the body is not valid JSON: {error}; nothing was changed. Send an "
