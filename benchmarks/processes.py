@@ -31,7 +31,7 @@ from benchmarks.harness.program import (
     save,
     scratch,
 )
-from benchmarks.harness.servers import Dengine
+from benchmarks.harness.servers import EVERY_SECOND, Dengine
 from benchmarks.report.figures import LIMIT
 from benchmarks.rivals import redis, stores
 from benchmarks.rivals.names import GLIDE, REDIS_PY
@@ -102,7 +102,8 @@ def compare_shared(
 def compare_clients(options: Namespace, pool: Pool, peers: dict[str, str]) -> Measurements:
     value = bytes(options.value_bytes)
     with scratch(options) as directory, ExitStack() as stack:
-        url = stack.enter_context(Dengine(directory / "dengine", 1, "MemFirst")).url()
+        node = Dengine(directory / "dengine", 1, "MemFirst", settings=EVERY_SECOND)
+        url = stack.enter_context(node).url()
         systems: dict[str, Open] = {"dengine": partial(open_client, url, value)}
         async_systems: dict[str, OpenAsync] = {"dengine": partial(open_async_client, url, value)}
         if "Redis" in peers:

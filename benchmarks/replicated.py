@@ -32,15 +32,12 @@ from benchmarks.harness.program import (
     trees,
 )
 from benchmarks.harness.sample import COLUMNS, Sample, report
-from benchmarks.harness.servers import Dengine
+from benchmarks.harness.servers import EVERY_SECOND, Dengine
 from benchmarks.rivals import nats, redis
 from tests.support.cluster import request
 
 CLIENTS = 64
 SNAPSHOT_S = 600.0
-EVERY_SECOND = {  # as with Redis's `appendfsync everysec`
-    "raft.persistence.flush_policy": {"Batch": {"threshold": 1_000_000, "interval_ms": 1000}}
-}
 TITLE = "Three servers, no fsync"
 
 

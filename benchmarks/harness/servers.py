@@ -10,6 +10,10 @@ from benchmarks.harness.program import ROOT, present
 from benchmarks.rivals import etcd
 from tests.support.cluster import Cluster
 
+EVERY_SECOND = {  # settings for MemFirst that match Redis's `appendfsync everysec`
+    "raft.persistence.flush_policy": {"Batch": {"threshold": 1_000_000, "interval_ms": 1000}}
+}
+
 
 class Dengine(Cluster):
     """A cluster of the dengine in `tree`, with the same methods as rivals.etcd.Etcd.
