@@ -66,7 +66,6 @@ DIAGNOSTICS = {
         "--rounds 1 --seconds 0.1 --results 5000 --no-expiry",
         "--rounds 3 --results 3000000",
     ),
-    "reopen": ("--rounds 1 --keys 10000", "--rounds 3"),
 }
 ALIASES = {"http": ["cluster"], "machines": ["embedded"], "peers": ["cluster", "embedded"]}
 

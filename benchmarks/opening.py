@@ -3,6 +3,8 @@
 dengine and Redis load a snapshot into memory. lmdb reads only the pages that it needs. Keys are
 written in random order, half of each 256-byte value is compressible, and the files are cached.
 
+After `kill -9`, dengine also replays a log of single puts.
+
 Each round counts the faster of two starts: a virtual machine may give free memory to its host, and
 the program that next touches it then takes seconds longer.
 """
@@ -36,6 +38,13 @@ READ_LMDB = """
 import sys, lmdb
 with lmdb.open(sys.argv[1]) as db:
     print(len(db.begin().get(b"user/%011d" % 0)), flush=True)
+"""
+WRITE_AND_KILL = """
+import os, random, sys, dengine
+db, keys = dengine.open(sys.argv[1], strategy="MemFirst"), int(sys.argv[2])
+for n in random.sample(range(keys), keys):
+    db[b"user/%011d" % n] = random.randbytes(128) * 2
+os.kill(os.getpid(), 9)
 """
 Start = Callable[[], float]
 
@@ -71,6 +80,13 @@ def prepare_dengine(directory: Path, keys: int) -> Start:
             db.update(batch)
         db.snapshot()
     return partial(time_script, READ_DENGINE, directory)
+
+
+def after_kill(directory: Path, keys: int) -> float:
+    """Time only the first start, since that repairs the log and may take a snapshot."""
+    command = [sys.executable, "-c", WRITE_AND_KILL, str(directory), str(keys)]
+    subprocess.run(command, cwd=program.ROOT, check=False)
+    return time_script(READ_DENGINE, directory)
 
 
 def prepare_lmdb(directory: Path, keys: int) -> Start:
@@ -119,6 +135,7 @@ def main() -> None:
         }
         os.sync()
         results = {"opening": program.in_turns("opening", options.rounds, starts)}
+        results["after kill -9"] = {"dengine": [after_kill(directory / "killed", options.keys)]}
     program.print_ratios(f"Until the first read of {options.keys:,} keys", results, lambda _: "s")
     program.save(options, results, versions)
 

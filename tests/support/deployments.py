@@ -16,7 +16,6 @@ from tests.cli.invoke import dengine as cli
 from tests.support.cluster import ROOT, eventually, free_ports, request
 
 WAIT_S = 20.0
-SBIN = "/usr/sbin:/usr/bin:/usr/local/sbin"
 
 
 def init(*arguments: object) -> Result:
