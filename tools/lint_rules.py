@@ -279,11 +279,13 @@ REAL_TIME = (
     "life/",
     "torture/",
     "check/history_client",
+    "http/paused",
     "shared/campaign",
     "shared/readers",
     "released/uses",
 )
 MAY_SLEEP = {
+    "write_and_check": "paces its load",
     "eventually": "a polling loop",
     "until": "a polling loop",
     "Ledger": "a slow command",

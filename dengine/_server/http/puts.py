@@ -14,9 +14,9 @@ import msgspec
 from msgspec import Meta
 
 from dengine._core.calls.engine import EngineBase, write_expires_ms
+from dengine._core.calls.puts import can_propose, submit
 from dengine._core.http.access import UNRESTRICTED, Caller, Guard, Permission
 from dengine._core.http.body import without_bom
-from dengine._core.http.puts import can_propose, submit
 from dengine._model.outcomes import OUTCOMES
 from dengine._server.http.handler import KEY, Request, Response, idempotency_key, problem_response
 from dengine._server.http.txn import check_conditions
