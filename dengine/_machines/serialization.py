@@ -13,7 +13,7 @@ import pickle
 import re
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from copy import copy as shallow_copy
 from datetime import date, datetime, time, timedelta, timezone
@@ -78,7 +78,7 @@ PLAIN = frozenset(
     )
 )
 CONTAINERS = (list, dict, deque)  # the mutable ones that can be part of a cycle
-SAVE_ERRORS = (TypeError, ValueError, AttributeError, RecursionError, pickle.PickleError)
+SAVE_ERRORS = (TypeError, ValueError, KeyError, AttributeError, RecursionError, pickle.PickleError)
 TEXT = (PurePath, IPv4Address, IPv4Network, IPv6Address, IPv6Network)
 PYDANTIC_TYPES = ("pydantic.types", "pydantic.networks")  # such as ByteSize and NameEmail
 
@@ -379,6 +379,8 @@ class Numbered(Canonical):
             number, _ = self.visited[id(value)]
             return number
         kind: type = type(value)
+        if isinstance(value, (dict, set, frozenset)) and has_changed_keys(value):
+            raise TypeError("the hash of a key has changed since it was added")
         if is_mutable(kind):
             self.visited[id(value)] = len(self.visited), value
         return super().persistent_id(value)
@@ -397,10 +399,26 @@ class Linked(ByName):
             values[MODEL] = tuple(map(shallow_copy, values[MODEL]))
         if not (is_dataclass_or_attrs(kind) and is_mutable(kind)) or with_setters(kind):
             return reduced
-        first = [name for name in names if isinstance(values.get(name), (str, bytes, int, UUID))]
+        first = [name for name in names if is_constant(values.get(name))]
         fields = {name: values.pop(name) for name in (*first, UNSET) if name in values}  # for hash
         needs_setattr = hasattr(kind, "__slots__") and not hasattr(kind, "__setstate__")
         return record, (kind, fields), (None, values) if needs_setattr else values
+
+
+def has_changed_keys(container: Collection[object]) -> bool:
+    """A copy keeps the stored hashes, while keys from an iterator are hashed again."""
+    copy = set(dict(container) if isinstance(container, dict) else container)
+    return copy != set(iter(container))
+
+
+def is_constant(value: object) -> bool:
+    """Return whether a value refers to nothing that can change, and so is not part of a cycle."""
+    kind: type = type(value)
+    if isinstance(value, (tuple, frozenset)):
+        return all(map(is_constant, value))
+    if kind is set or is_mutable(kind):
+        return False
+    return all(is_constant(getattr(value, name, None)) for name in field_names(kind) or ())
 
 
 @cache

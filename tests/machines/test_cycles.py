@@ -1,7 +1,10 @@
 """State that refers to itself."""
 
 import pickle
+from collections import OrderedDict
 from dataclasses import dataclass, field
+from datetime import date
+from decimal import Decimal
 from typing import Any
 
 import attrs
@@ -95,6 +98,28 @@ def test_record_as_a_key_inside_its_own_cycle():
     node.parent = {node: 1}
     loaded = loads(dumps({"node": node}))["node"]
     assert loaded.parent[loaded] == 1
+
+
+@dataclass(unsafe_hash=True)
+class City:
+    name: Any = ""
+    roads: dict = field(default_factory=dict, compare=False)
+
+
+@pytest.mark.parametrize("name", [float, Decimal, date.fromordinal, lambda n: ("a", (n,))])
+def test_keys_in_a_cycle_are_found_after_loading(name):
+    first, second = City(name(1)), City(name(2))
+    first.roads[second] = second.roads[first] = 5
+    first, second = loads(dumps({"cities": [first, second]}))["cities"]
+    assert first.roads[second] == second.roads[first] == 5
+
+
+@pytest.mark.parametrize("mapping", [dict, OrderedDict])
+def test_save_fails_if_a_key_would_get_another_hash(mapping):
+    city = City(City("named after it"), mapping())
+    city.roads[city] = 0
+    with pytest.raises(TypeError, match="a cycle that cannot be restored"):
+        dumps({"city": city})
 
 
 def test_cycles_through_the_private_and_extra_fields_of_a_model():
