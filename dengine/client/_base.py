@@ -66,7 +66,7 @@ class BaseClient:
         self._timeout = timeout
         self._silence = silence
         self._latency = Latency()
-        self._deadlines = Deadlines(self._network)
+        self._deadlines = Deadlines(self._network, self._latency)
         self._leader = LeaderSearch(self._network, self._endpoints)
         self._unconfirmed: dict[int, str] = {}  # by lease: the header of a `_join_lock` that failed
         _clients.add(self)

@@ -25,6 +25,7 @@ Send = Callable[[Sequence[Endpoint], Request[T], float, list[T]], Steps[None]]
 
 FETCH_SHARE = 1 / 8  # of a write's timeout; the default leaves a node its 5 s to respond
 MAX_FETCH_S = 2.0
+FETCH_LATENCIES = 4  # at least, since a fetch that times out costs the write its open connection
 REFRESH_SHARE = 0.75  # of a deadline's lifetime; then one call fetches the next for all others
 PAUSE_S = 1.0  # between fetches that bring no deadline
 
@@ -63,7 +64,8 @@ class Deadline(NamedTuple):
 class Deadlines:
     """The current deadline of one client."""
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: Network, latency: Latency) -> None:
+        self.latency = latency
         self.network = network
         self.current = Deadline()
 
@@ -108,12 +110,14 @@ class Deadlines:
         It moves on from a silent address, or the write would go to a frozen proxy without one.
         """
         started, wall = self.network.now(), time.time()
-        seconds = min(timeout * FETCH_SHARE, MAX_FETCH_S)
+        share = min(timeout * FETCH_SHARE, MAX_FETCH_S)
+        seconds = max(share, FETCH_LATENCIES * self.latency.seconds)
         old = self.current
         self.current = old._replace(refresh_at=min(started + PAUSE_S, old.expires))
         offers: list[Offer | None] = []
-        with suppress(Error):  # the write will report it
-            yield from send(self.network, endpoints, seconds, Latency(), FETCH, offers)
+        if seconds <= timeout / 2:
+            with suppress(Error):  # the write will report it
+                yield from send(self.network, endpoints, seconds, Latency(), FETCH, offers)
         now = self.network.now()
         if offers and (offer := offers[0]):
             header, reuse_s = offer

@@ -98,6 +98,15 @@ def test_client_that_gets_no_deadline_sends_none(peer, offer):
     assert carried == [None]
 
 
+@pytest.mark.parametrize(("timeout", "deadline"), [(30, None), (100, "1")])
+def test_write_with_time_for_few_round_trips_fetches_no_deadline(peer, timeout, deadline):
+    carried = script(peer)
+    with Client(peer.url, timeout=timeout) as client:
+        client._latency.seconds = 10
+        client.put("k", "v")
+    assert carried == [deadline]
+
+
 def test_reads_and_large_writes_have_no_deadline(peer):
     carried = script(peer)
     with Client(peer.url, timeout=20) as client:
