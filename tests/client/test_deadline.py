@@ -9,6 +9,7 @@ import pytest
 
 from dengine import Client, errors
 from dengine._model.outcomes import DEADLINE_PASSED, OUTCOMES
+from dengine._server.http.idempotency import deadline_times
 from dengine.client._deadline import Deadline
 from dengine.client._retry import LARGE_BYTES
 from tests.support.cluster import Cluster, eventually, request
@@ -140,6 +141,15 @@ def test_node_refuses_a_late_write(port, method, path):
     assert {send(invalid).status for invalid in (0, -1, "soon", "", 10**30)} == {400}
     assert request(port, "GET", "/kv/late").status == 404
     assert send(offered_ms(port)).status == 200
+
+
+def test_single_node_refuses_a_late_write_between_two_ticks(port):
+    request(port, "PUT", "/kv/lasting?ttl=3600", b"v")
+    valid_ms, _ = deadline_times(55_000)
+    first = offered_ms(port)
+    eventually("the time advances", lambda: offered_ms(port) > first + 50, 10)
+    headers = {"Idempotency-Key": "between", "Dengine-Deadline": str(first - valid_ms + 50)}
+    assert request(port, "PUT", "/kv/late", b"v", headers).status == 503
 
 
 def test_first_write_after_the_time_has_jumped(port):

@@ -271,7 +271,7 @@ cdef inline uint64_t late_at(Connection connection) noexcept:
 
 
 cdef inline uint64_t replicated_ms(HttpServer server) noexcept:
-    return 0 if server.core is None else server.core.state.clock.now_ms
+    return 0 if server.core is None else server.driver.requests.deadlines.now_ms()
 
 
 cdef uint64_t expires_ms(Slot slot) noexcept:

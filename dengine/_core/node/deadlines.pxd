@@ -26,11 +26,12 @@ cdef class Deadlines:
     cdef bint holds_writes                  # in this step, because it has not caught up
     cdef uint64_t request_due_us
     cdef uint64_t samples[SAMPLES]          # of the replicated time, oldest first
-    cdef uint64_t sample_due_us             # 0: this process has never caught up
+    cdef uint64_t sample_due_us             # 0: this process has never caught up in a cluster
 
     cdef void on_append(self, uint64_t term, uint64_t link, uint64_t commit) noexcept
     # Call after applying entries. Return whether the next step can send the writes that it held.
     cdef bint end_step(self, uint64_t now_us) except -1
+    cdef uint64_t now_ms(self) noexcept                         # the replicated time
     cdef bint is_late(self, Waiter write) noexcept
     cdef bint may_send(self, Waiter write) noexcept             # for one that has a deadline
     # Return the replicated time from which the first request of a new connection counts.

@@ -18,7 +18,8 @@ cdef class Deadlines:
             self.request_due_us = 0
 
     cdef bint end_step(self, uint64_t now_us) except -1:
-        if now_us >= self.sample_due_us and (self.sample_due_us or self.has_caught_up()):
+        if (not self.core.single_node and now_us >= self.sample_due_us
+                and (self.sample_due_us or self.has_caught_up())):
             self.take_sample(now_us)
         if not self.holds_writes:
             return False
@@ -50,6 +51,10 @@ cdef class Deadlines:
         box.put_u64(core.reads.new_ticket())
         return box.end()
 
+    cdef uint64_t now_ms(self) noexcept:
+        """A single node ticks rarely, and reads the replicated time from its own clock."""
+        return self.core.time_ms() if self.core.single_node else self.core.state.clock.now_ms
+
     cdef bint is_late(self, Waiter write) noexcept:
         return 0 < write.expires_ms <= self.core.state.clock.now_ms
 
@@ -61,8 +66,10 @@ cdef class Deadlines:
 
     cdef void take_sample(self, uint64_t now_us) noexcept:
         """The first fills all places, since no connection is older than the process."""
-        cdef uint64_t now_ms = self.core.state.clock.now_ms
+        cdef uint64_t now_ms = self.now_ms()
         cdef int i
+        if self.sample_due_us == 0 and self.core.raft.role == LEADER:   # it may just have grown
+            now_ms = self.core.time_ms()
         for i in range(SAMPLES - 1):
             self.samples[i] = self.samples[i + 1] if self.sample_due_us else now_ms
         self.samples[SAMPLES - 1] = now_ms
@@ -70,7 +77,7 @@ cdef class Deadlines:
 
     cpdef uint64_t connected_ms(self) noexcept:
         """The handshake may have begun before a pause, so a recent jump of the time is left out."""
-        cdef uint64_t now_ms = self.core.state.clock.now_ms
+        cdef uint64_t now_ms = self.now_ms()
         if self.sample_due_us == 0:
             return now_ms
         return min(now_ms, self.samples[0] + (SAMPLES - 1) * SAMPLE_MS)

@@ -37,7 +37,8 @@ cdef enum:
     READ_US = 1000000           # time allowed for draining the sockets after a pause
     HISTORY_SHARE = 8           # the history takes at most this fraction of a memory limit
     COPIES = 4                  # in-memory copies of a large command: log, item, frames to peers
-    FULL_TICK_US = 10000000     # tick interval on a full disk while nothing expires
+    # Two of these must not make a write on an idle connection late (_server/http/idempotency.py).
+    FULL_TICK_US = 8000000      # tick interval on a full disk while nothing expires
     WARN_US = 60000000          # interval between warnings of refused Idempotency-Keys
 
 cdef uint64_t FOREVER = 0xFFFFFFFFFFFFFFFF
