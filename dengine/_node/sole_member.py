@@ -110,7 +110,9 @@ class SoleMember:
             if hello and self._is_newer(hello):
                 grown.add(node)
             elif hello and hello["cluster"] != self._own["cluster"]:
-                foreign.add(node)
+                is_empty = hello["last"] == 0  # it has only learned the ID from a forgotten node
+                if not (is_empty and self._own["has_served"]):
+                    foreign.add(node)
         return grown, foreign
 
     def _is_newer(self, hello: Hello) -> bool:

@@ -28,9 +28,10 @@ def in_one_cluster(health: str, timeout: float) -> list[str]:
     clusters = by_cluster({url: node for url, node in nodes.items() if node.get("formed")})
     silent = sum(not node for node in nodes.values())
 
-    def size(cluster: list[str]) -> tuple[int, int]:
-        """In a tie, the silent addresses count for a cluster that lacks members."""
-        return len(cluster), min(silent, len(nodes[cluster[0]].get("unreached", ())))
+    def size(cluster: list[str]) -> tuple[int, bool, int]:
+        """In a tie, having a leader counts, and then the silent addresses of missing members."""
+        has_leader = any(nodes[url].get("ready") for url in cluster)
+        return len(cluster), has_leader, min(silent, len(nodes[cluster[0]].get("unreached", ())))
 
     clusters.sort(key=size, reverse=True)
     others = [url for cluster in clusters[1:] for url in cluster]

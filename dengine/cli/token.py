@@ -16,8 +16,9 @@ from rich.table import Column, Table
 
 from dengine import errors
 from dengine._security.tokens import OPERATOR_NAME, PERMISSIONS, check_name, hashed, new_token
-from dengine.cli.admin import changing, health_options, open_response, urls_of
+from dengine.cli.admin import changing, health_options, open_response
 from dengine.cli.arguments import Group, bytes_of
+from dengine.cli.clusters import in_one_cluster
 from dengine.cli.output import console
 from dengine.client._auth import load_credentials
 
@@ -185,7 +186,7 @@ def send(method: str, path: str, health: str, timeout: float, body: object = Non
     A change must not be left with a stalled node, which could apply it after a later one.
     """
     first_error: errors.Error | None = None
-    for url in urls_of(health):
+    for url in in_one_cluster(health, timeout):
         target = f"{url}{PATH}{path}"
         try:
             with open_response(f"{url}{PATH}", timeout) as response:

@@ -10,6 +10,7 @@ from dengine._core.calls.store import upgrade_cluster
 from dengine._core.node.status import HIGHEST_VERSION, cluster_version
 from dengine.cli.admin import health_options, open_response, url_of
 from dengine.cli.backup import open_store
+from dengine.cli.clusters import in_one_cluster
 from dengine.errors import UnavailableError
 
 
@@ -30,7 +31,8 @@ def upgrade(directory: str | None, health: str, timeout: float) -> None:
             upgrade_cluster(store)
             click.echo(f"the store has cluster version {cluster_version(store._driver)}")
         return
-    with open_response(f"{url_of(health)}/admin/upgrade", timeout, "POST") as response:
+    url = url_of(",".join(in_one_cluster(health, timeout)))
+    with open_response(f"{url}/admin/upgrade", timeout, "POST") as response:
         reached = json.load(response)["level"]
     if reached < HIGHEST_VERSION:
         raise UnavailableError(

@@ -123,6 +123,8 @@ def remove_other_cluster(site, other):
     """The other cluster's leader in --health is left out, with a warning."""
     health = f"{other.ports(other.wait_leader())},{site.ports()}"
     assert "2 leaders" in site.run("status", "--health", health, says="different clusters")
+    site.run("token", "list", "--health", health, says="different clusters")
+    site.run("upgrade", "--health", health, says="different clusters")
     site.lead(2)
     site.down(3)
     health = f"{other.ports(other.wait_leader())},{site.ports(2, 3)}"
@@ -352,6 +354,25 @@ def restore_old_copy(site):
     site.up(3)
     site.write(1)
     del site.exits[1]
+    site.add(2, 3)
+
+
+@slip
+def restore_forgotten_node(site):
+    """Commands prefer the restored node, and an empty node that met the old one stops nobody."""
+    file = site.backup()
+    site.down(3)
+    site.empty(1, 2)
+    site.restore(1, file)
+    site.up(1)
+    site.write(1)
+    site.up(2, 3)
+    site.logs(2, "this directory is empty")
+    site.run("member", "list", "--health", site.ports(3, 2, 1), says="different clusters")
+    site.down(1, 3)
+    site.up(1)
+    site.write(1)
+    site.empty(2, 3)
     site.add(2, 3)
 
 
