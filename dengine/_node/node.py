@@ -265,8 +265,8 @@ class Node:
             self.diagnostics.report(
                 logging.WARNING,
                 f"this directory is empty, but node {peer} has a log; waiting for "
-                "the leader to add this node; if it had data, restore its directory or run "
-                f"`dengine member replace {self.id}`",
+                "the leader to add this node; if it had data, mount its volume or run "
+                f"`dengine member replace {self.id}`; an older copy can lose acknowledged writes",
             )
 
     async def _reload_tls(self, identity: Identity) -> None:

@@ -72,7 +72,10 @@ def rejoin(directory: str, config_path: str, health: str) -> None:
             f"{directory}/meta is unreadable or has a newer format; run `dengine check` for details"
         )
     identify(directory, found, setup)
-    peers = [query_peer(url, setup) for url in urls_of(health)]
+    try:
+        peers = [query_peer(url, setup) for url in urls_of(health)]
+    except errors.UnavailableError as error:
+        raise errors.UnavailableError(f"{error}; --health lists only the other nodes") from None
     if not peers:
         raise click.UsageError("--health must list the health endpoints of all other nodes.")
     require_own_cluster(peers, setup)
@@ -150,8 +153,8 @@ def query_peer(url: str, setup: Setup) -> Peer:
         )
     if not info["formed"]:  # its directory is empty, so it has lost its term too
         raise errors.UnavailableError(
-            f"node {info['node_id']} at {url} has no log, so its term is unknown; restore its data "
-            "directory first"
+            f"node {info['node_id']} at {url} has no log, so its term is unknown; mount its volume "
+            "if that still exists, and otherwise see `dengine recover`"
         )
     start = info["starts"].get(str(setup.node), 0)
     voters = {row["id"] for row in info["members"] if row["role"] != "learner"}
