@@ -314,7 +314,7 @@ class ConvertedItems(Converted[Pair, tuple[str, T]]):
         return other == dict(map(self._convert, self._all_rows())).items()
 
 
-@MappingView.register  # of all that has `len`, polars accepts only these and sequences
+@MappingView.register  # of all that has `len`, polars.Series accepts only these and sequences
 class SizedRange(Converted[Row, T]):
     """A range of a Store until iteration begins, when it changes to its class in UNSIZED.
 

@@ -104,14 +104,14 @@ def test_len_decodes_nothing(db):
 
 @on_stores
 @pytest.mark.parametrize("taken", [0, 1])
-def test_list_reads_the_range_once_and_bool_only_its_first_row(db, taken, monkeypatch):
+def test_len_and_list_read_the_range_once_each_and_bool_one_row(db, taken, monkeypatch):
     rows = []
     monkeypatch.setattr(_base, "is_lock_row", rows.append)
     items = view_of(db, MANY).items()
     assert (bool(items), len(rows)) == (True, 1)
     assert len(items) == len(MANY)
     assert [next(items) for _ in range(taken)] + list(items) == list(MANY.items())
-    assert (bool(items), len(rows)) == (True, 1 + len(MANY))
+    assert (bool(items), len(rows)) == (True, 2 * len(MANY))
 
 
 @on_stores

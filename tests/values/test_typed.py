@@ -116,7 +116,7 @@ def test_range_with_a_length_is_a_mapping_view_and_keeps_no_values(tmp_path):
         documents = db.typed("documents/", str)
         documents.update({str(n): "x" * 4000 for n in range(2000)})
         for rows in (documents.keys(), documents.values(), documents.items()):
-            assert isinstance(rows, MappingView)  # polars takes nothing else that has `len`
+            assert isinstance(rows, MappingView)  # for polars.Series
             tracemalloc.start()
             try:
                 assert len(rows) == 2000
