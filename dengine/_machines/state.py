@@ -13,6 +13,7 @@ import traceback
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import wraps
+from operator import attrgetter
 from reprlib import repr as shortened
 from typing import Any, NamedTuple, TypeVar, cast
 
@@ -43,6 +44,7 @@ log = logging.getLogger("dengine.machines")
 Handler = Callable[..., object]  # runs a command
 DecodeArguments = Callable[[bytes], Sequence[object]]
 F = TypeVar("F", bound=Callable[..., object])
+decimal_settings = attrgetter("prec", "rounding")
 
 
 def with_decimal_context(method: F) -> F:
@@ -53,7 +55,9 @@ def with_decimal_context(method: F) -> F:
         callers = decimal.getcontext()
         try:
             decimal.setcontext(self.decimal_context)
-            return method(self, *args)
+            result = method(self, *args)
+            self.keep_decimal_context()
+            return result
         finally:
             decimal.setcontext(callers)
 
@@ -97,6 +101,7 @@ class MachineSet:
                 if method.changes:
                     self.add_handlers(name, method)
         self.decimal_context = decimal.getcontext().copy()
+        self.decimal_settings: object = decimal_settings(self.decimal_context)  # None: changed
         self.cache = ResultCache()
         self.versions = Versions(self.methods)
         self.handlers[ANNOUNCE] = self.versions.record, DECODER.decode
@@ -137,6 +142,16 @@ class MachineSet:
         if name not in self.machines:
             known = ", ".join(self.machines) or "none"
             raise RequestError(f"there is no machine {name!r}; available: {known}")
+
+    def keep_decimal_context(self) -> None:
+        """Keep what commands have changed, since logs of 0.7 rely on that. Snapshots lack it."""
+        self.decimal_context = decimal.getcontext()
+        if self.decimal_settings not in (None, decimal_settings(self.decimal_context)):
+            self.decimal_settings = None
+            log.error(
+                "a state machine changed the decimal context, which is not saved, so other "
+                "commands may round differently after a restart; use `decimal.localcontext`"
+            )
 
     # ------------------------------------------------------------------------------- serialization
     @with_decimal_context

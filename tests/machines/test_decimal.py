@@ -21,6 +21,10 @@ class Roundings(dengine.Machine):
             raise KeyError
         return self.seen
 
+    @dengine.command
+    def round_down(self) -> None:
+        decimal.setcontext(decimal.Context(rounding=decimal.ROUND_DOWN))
+
     @dengine.query
     def current(self) -> str:
         return decimal.getcontext().rounding
@@ -49,6 +53,13 @@ def test_commands_rollbacks_saves_and_loads_use_the_context_of_the_opener(tmp_pa
         assert decimal.getcontext() is callers
     with open_store(tmp_path) as db:
         assert set(db.machine("m").note()) == {decimal.ROUND_UP}
+
+
+def test_change_by_a_command_outlasts_its_batch_and_is_reported_once(tmp_path, caplog):
+    with open_store(tmp_path) as db:
+        db.machine("m").round_down()
+        assert db.machine("m").note()[-1] == decimal.ROUND_DOWN != decimal.getcontext().rounding
+    assert caplog.text.count("changed the decimal context") == 1
 
 
 def test_later_change_of_the_openers_context_has_no_effect(tmp_path):
