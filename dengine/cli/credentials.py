@@ -11,6 +11,7 @@ import click
 
 from dengine._model.names import CA, CERTIFICATE, KEY, TOKEN, TOKEN_FILE
 from dengine.cli.arguments import ExistingPath
+from dengine.cli.output import print_error
 
 ENDPOINT_PARAMETERS = {"endpoint", "health"}  # a command with one of these connects to a node
 URL_COMMANDS = {"backup"}  # these take the node's URL as an argument
@@ -21,6 +22,8 @@ def export(ctx: click.Context, param: click.Parameter, value: str | None) -> Non
         os.environ[NAMES[param.name or ""]] = value
         if param.name == "token_file":
             os.environ.pop(TOKEN, None)
+            if os.path.isfile(value) and os.path.getsize(value) == 0:
+                print_error(f"warning: {value} is empty, so no token is sent")
 
 
 NAMES = {"token_file": TOKEN_FILE, "ca": CA, "certificate": CERTIFICATE, "certificate_key": KEY}

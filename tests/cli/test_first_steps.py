@@ -109,3 +109,10 @@ def test_documented_steps_restore_a_backup_into_a_cluster(tmp_path: Path) -> Non
         assert "`dengine member replace 3`" in output("status", *health)
     finally:
         cluster.stop()
+
+
+def test_empty_token_file_is_named(tmp_path: Path) -> None:
+    """The shell empties it if `dengine token new NAME > FILE` is repeated."""
+    (file := tmp_path / "web.token").touch()
+    health = f"127.0.0.1:{free_ports(1)[0]}"
+    assert "is empty" in output("token", "list", "--health", health, "--token-file", file, status=3)
