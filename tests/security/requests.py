@@ -72,6 +72,11 @@ def get_many(d: Draw) -> tuple[str, Any]:
     return read.path, json.loads(read.body)
 
 
+def puts(d: Draw) -> tuple[str, Any]:
+    put = {"key_base64": d.key().encode(), "value_base64": b"1", "idempotency_key": str(d.id)}
+    return "/puts", {"puts": [put]}
+
+
 def etcd_range(d: Draw) -> dict[str, Any]:
     return {**d.span(), "limit": d.flag(), "sort_order": 2 * d.flag(), "revision": 8 * d.flag()}
 
@@ -103,6 +108,7 @@ REQUESTS: dict[str, list[Build]] = {
     "POST /kv": [lambda d: ("/kv", STEPS["put"](d))],
     "GET /kv": [lambda d: (f"/kv?{urlencode(d.range())}&reverse={d.flag()}", None)],
     "DELETE /kv": [lambda d: (f"/kv?{urlencode(d.range())}", None)],
+    "POST /puts": [puts],
     "POST /txn": [*map(txn, STEPS), get_many],
     "POST /leases": [lambda d: ("/leases", {"ttl": 600})],
     "POST /leases/renew": [lambda d: ("/leases/renew", {"ids": [d.lease()]})],

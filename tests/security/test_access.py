@@ -27,6 +27,9 @@ IN_BASE64 = {"key": "YXBwL2E="}  # app/a
 BODIES: dict[str, Any] = {
     "POST /kv": {"key": KEY, "value": "1"},
     "POST /txn": {"then": [{"put": {"key": KEY, "value": "1"}}]},
+    "POST /puts": {
+        "puts": [{"key_base64": "YXBwL2E=", "value_base64": "", "idempotency_key": "a"}]
+    },
     "POST /leases": {"ttl": 100},
     "POST /leases/renew": {"ids": [1]},
     "POST /locks/NAME": {"lease": 1},
@@ -117,7 +120,10 @@ def status_of(node: SecuredNode, route: Route, token: str | None) -> int:
             None if body is None else json.dumps(body),
             head,
         )
-        return connection.getresponse().status
+        response = connection.getresponse()
+        if path == "/puts" and json.load(response).get("codes") == ["forbidden"]:
+            return 403  # of its one put
+        return response.status
     finally:
         connection.close()
 

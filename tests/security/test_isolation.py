@@ -171,7 +171,7 @@ class Race:
             link.setblocking(False)
             with suppress(BlockingIOError):
                 data += link.recv(1 << 20)
-            return data.startswith(b"HTTP/1.1 403"), data
+            return data.startswith(b"HTTP/1.1 403") or b'"codes":["forbidden"]' in data, data
 
         return send
 
