@@ -11,6 +11,7 @@ the program that next touches it then takes seconds longer.
 
 import os
 import random
+import signal
 import subprocess
 import sys
 import time
@@ -85,7 +86,8 @@ def prepare_dengine(directory: Path, keys: int) -> Start:
 def after_kill(directory: Path, keys: int) -> float:
     """Time only the first start, since that repairs the log and may take a snapshot."""
     command = [sys.executable, "-c", WRITE_AND_KILL, str(directory), str(keys)]
-    subprocess.run(command, cwd=program.ROOT, check=False)
+    if subprocess.run(command, cwd=program.ROOT, check=False).returncode != -signal.SIGKILL:
+        raise RuntimeError("the writer ended before it killed itself")
     return time_script(READ_DENGINE, directory)
 
 
