@@ -26,7 +26,7 @@ def test_only_a_lost_change_has_an_unknown_outcome() -> None:
     with serving() as first, serving() as second:
         first.fail = lambda handler: (accept if handler.command == "GET" else drop)(handler)
         dengine("token", "revoke", "web", "--health", f"{first.url},{second.url}", status=4)
-        assert not second.requests
+        assert second.requests == ["GET /health"]
         first.fail = drop
         dengine("token", "list", "--health", first.url, status=3)
 
