@@ -18,7 +18,7 @@ def test_change_is_not_left_with_a_stalled_node() -> None:
         stalled.fail, healthy.fail = hang, accept
         health = f"{stalled.url},{healthy.url}"
         dengine("token", "new", "web", "--health", health, "--timeout", 1, status=0)
-    assert stalled.requests == ["GET /admin/tokens"]
+    assert stalled.requests == ["GET /health", "GET /admin/tokens"]
     assert healthy.requests[-1] == "PUT /admin/tokens/web"
 
 
