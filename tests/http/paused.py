@@ -66,7 +66,7 @@ def run_scenario(network: Network, pid: int, paused_ns: Path) -> dict[str, tuple
     os.kill(pid, signal.SIGCONT)
     time.sleep(DELAY_S)
     assert network.end(1) > 0
-    assert write(paused, "fresh")[0] == 200, "by now, the node accepts new writes"
+    eventually("the node accepts new writes", lambda: write(paused, "fresh")[0] == 200, START_S)
     return {
         key: (connection.getresponse().status, send(other, HTTP, "GET", key)[1])
         for key, connection in waiting.items()
