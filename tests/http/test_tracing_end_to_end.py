@@ -101,8 +101,9 @@ def test_trace_spans_the_client_and_the_node(collector: Collector, tmp_path: Pat
         url = f"http://127.0.0.1:{cluster.nodes[1].http}"
         environment = {**os.environ, "PYTHONPATH": str(ROOT), "OTEL_SERVICE_NAME": "shop"}
         subprocess.run([sys.executable, "-c", PROGRAM, url], env=environment, check=True)
-        eventually("the node's spans", lambda: len(collector.spans.get("dengine", [])) == 5, 10.0)
-    client_spans, node_spans = collector.spans["shop"], collector.spans["dengine"]
+        eventually("the node's spans", lambda: len(collector.spans.get("dengine", [])) == 6, 10.0)
+    client_spans = collector.spans["shop"]
+    node_spans = [span for span in collector.spans["dengine"] if span.name != "GET /limits"]
     (work,) = (span for span in client_spans if span.name == "work")
     assert {span.trace_id for span in (*client_spans, *node_spans)} == {work.trace_id}
     calls = {span.span_id: span for span in client_spans if span is not work}

@@ -75,6 +75,7 @@ def delayed(engine):
     records = []
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(engine._runner.agreement, "append", delay)
+        patch.setattr(engine._runner.agreement, "append_quietly", delay)
         yield records
     for record in records:
         engine._runner.agreement.append(record).add_done_callback(lambda sent: sent.exception())
@@ -229,11 +230,12 @@ def test_queries_continue_without_space_for_an_outcome(tmp_path, monkeypatch):
             stock = engine.machine("stock")
             assert await stock.count() == 1
             with monkeypatch.context() as patch:
-                patch.setattr(
-                    engine._runner.agreement,
-                    "append",
-                    lambda _: asyncio.get_running_loop().run_in_executor(None, refuse),
-                )
+                for name in ("append", "append_quietly"):
+                    patch.setattr(
+                        engine._runner.agreement,
+                        name,
+                        lambda _: asyncio.get_running_loop().run_in_executor(None, refuse),
+                    )
                 added = stock.add()
                 await until("it is in the log", lambda: engine._runner.results)
                 assert await stock.count() == 1

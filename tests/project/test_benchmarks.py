@@ -169,7 +169,8 @@ def test_a_ratio_whose_interval_includes_1_is_a_tie() -> None:
         ("local", ("connect:", "open:")),
         ("readers", "readers:"),
         ("scans", "scans:"),
-        ("tasks", "tasks:"),
+        ("tasks", "tasks: get"),
+        ("writes", ("tasks: put", "replicas:")),
     ],
 )
 def test_the_programs_of_make_bench_measure_their_figures(tmp_path: Path, name, prefix) -> None:
