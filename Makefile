@@ -232,7 +232,7 @@ bench: measurable $(if $(ONLY),.venv/bench) ## latency behind Nginx, and everyda
 bench-quick: measurable .venv/bench ## one short round of each benchmark, about a minute
 	$(RUN) -m benchmarks quick $(if $(ONLY),--only $(ONLY))
 
-bench-peers: measurable .venv/bench ## the published figures, 25 minutes: ONLY=
+bench-peers: measurable .venv/bench ## the published figures, 30 minutes: ONLY=
 	$(RUN) -m benchmarks peers $(if $(ONLY),--only $(ONLY))
 
 bench-baseline: measurable ## save the latency of single calls as a baseline: TESTS=

@@ -2,7 +2,7 @@
 
     python -m benchmarks quick      one short round of each, about a minute (make bench-quick)
     python -m benchmarks all        the main job and everyday calls, three minutes (make bench)
-    python -m benchmarks peers      every published row, 25 minutes (make bench-peers)
+    python -m benchmarks peers      every published row, 30 minutes (make bench-peers)
 
 The results are saved as build/bench/MODE.json, or MODE-NAMES.json with --only. The exit status is 1
 if a program failed. Losing a row is not a failure. `quick` gives a program a second attempt, since

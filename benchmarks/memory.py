@@ -52,7 +52,7 @@ def measure_redis(options: Namespace) -> list[int]:
 
 
 def main() -> None:
-    parser = argument_parser(__doc__, rounds=3, keys=1_000_000)
+    parser = argument_parser(__doc__, rounds=1, keys=1_000_000)
     add_against(parser)
     options = parser.parse_args()
     kinds = servers.available() | {
