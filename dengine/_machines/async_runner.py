@@ -32,6 +32,7 @@ from dengine._machines.base import Machine, Method
 from dengine._machines.command_results import outcome_unknown, run_query
 from dengine._machines.divergence import DivergenceDetector, run_in_child
 from dengine._machines.runner import Runner
+from dengine._machines.state import decimal_settings
 from dengine._machines.verdicts import OUTCOMES
 from dengine._machines.versions import ANNOUNCE, key_of
 from dengine._model.outcomes import failure
@@ -59,6 +60,7 @@ class AsyncRunner:
         self.runner = Runner(machines)
         if node_has_thread:  # releases up to 0.7 ran its commands in that thread's context
             self.runner.decimal_context = decimal.Context()
+            self.runner.decimal_settings = decimal_settings(self.runner.decimal_context)
         self.runner.wake = self.schedule_step
         self.versions = self.runner.versions
         self.loop = asyncio.get_running_loop()
