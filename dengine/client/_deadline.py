@@ -113,11 +113,14 @@ class Deadlines:
         share = min(timeout * FETCH_SHARE, MAX_FETCH_S)
         seconds = max(share, FETCH_LATENCIES * self.latency.seconds)
         old = self.current
+        if seconds > timeout / 2:  # leave it to a write that has more time
+            if started >= old.expires or wall >= old.wall_expires:
+                self.current = Deadline()
+            return 0.0
         self.current = old._replace(refresh_at=min(started + PAUSE_S, old.expires))
         offers: list[Offer | None] = []
-        if seconds <= timeout / 2:
-            with suppress(Error):  # the write will report it
-                yield from send(self.network, endpoints, seconds, Latency(), FETCH, offers)
+        with suppress(Error):  # the write will report it
+            yield from send(self.network, endpoints, seconds, Latency(), FETCH, offers)
         now = self.network.now()
         if offers and (offer := offers[0]):
             header, reuse_s = offer

@@ -108,6 +108,15 @@ def test_write_with_time_for_few_round_trips_fetches_no_deadline(peer, timeout, 
     assert carried == [deadline]
 
 
+def test_write_that_skips_the_fetch_leaves_it_to_the_next(peer, client_clock):
+    carried = script(peer)
+    with Client(peer.url) as client:
+        client._latency.seconds = 10
+        client.put("k", "v", timeout=30)
+        client.put("k", "v", timeout=100)
+    assert carried == [None, "1"]
+
+
 def test_reads_and_large_writes_have_no_deadline(peer):
     carried = script(peer)
     with Client(peer.url, timeout=20) as client:
