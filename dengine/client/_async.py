@@ -298,7 +298,7 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
             raise
         connection.last_activity = now
         if response.status == 200:
-            connection.address.responded = now
+            connection.address.responded = started
             self._latency.seconds += (now - started - self._latency.seconds) / LATENCY_SAMPLES
         connection.finish(response)
         return response

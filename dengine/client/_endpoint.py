@@ -29,7 +29,9 @@ class Address:
     """One IP address or Unix socket of an endpoint, with its connection pool."""
 
     failed = 0.0  # time of its last failure; 0 after a success
-    responded = -inf  # time of its last response, unless a connection has failed or ended since
+    # When its last successful attempt began, unless a connection has failed or ended since. The
+    # response may have waited in the socket while this process was paused.
+    responded = -inf
 
     def __init__(self, endpoint: Endpoint, family: int, address: SocketAddress) -> None:
         self.endpoint = endpoint
@@ -49,10 +51,10 @@ class Address:
         """Forget its last failure."""
         self.failed = 0.0
 
-    def mark_responded(self, now: float) -> None:
+    def mark_responded(self, started: float) -> None:
         """Record a successful response, which shows that the address belongs to its host name."""
         self.failed = 0.0
-        self.responded = now
+        self.responded = started
 
     def connect(self) -> Connection[Address]:
         """Return a new connection and mark it as busy. Raises TransportError."""

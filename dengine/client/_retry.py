@@ -118,7 +118,8 @@ def send(
                 ):
                     connection = first
                     first = None
-                    connection.last_activity = connection.address.responded = now = network.now()
+                    connection.last_activity = now = network.now()
+                    connection.address.responded = started
                     connection.finish(response)
                     latency.seconds += (now - started - latency.seconds) / LATENCY_SAMPLES
                     results.append(decode(request, response))
@@ -428,7 +429,7 @@ class RetryLoop(Generic[T]):
             self.record_failure(address, Reason("the response has no results"))
             return None
         self.latency.seconds += (now - started - self.latency.seconds) / LATENCY_SAMPLES
-        address.mark_responded(now)
+        address.mark_responded(started)
         for slower in self.in_flight.values():
             if slower.started < started and slower.address is not address:
                 slower.address.mark_failed()

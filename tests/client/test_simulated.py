@@ -172,6 +172,25 @@ def test_failover_resolves_names_again(back_after_s):
     assert not world.other.applied
 
 
+@pytest.mark.parametrize("has_open_connection", [False, True])
+def test_response_that_is_read_after_a_pause_does_not_replace_a_lookup(has_open_connection):
+    def pause(sock, request):
+        del world.on_request
+        world.nodes[0].serve(request, lambda data: sock.deliver(data.replace(b"\r\n", close, 1)))
+        world.sleep(0.1)
+        world.recreate(world.nodes[0], 0)
+        world.sleep(40)
+
+    close = b"\r\nConnection: close\r\n"
+    with client_in(world := World(1), ["n1"]) as client:
+        if has_open_connection:
+            client.get("1")
+        world.on_request = pause
+        assert client.get("2", timeout=60) == b"2"
+        assert client.put("3", "") == 3
+    assert not world.other.applied
+
+
 def test_name_that_does_not_exist_is_not_revived_by_an_outage_of_the_resolver():
     with client_in(world := World(1), ["n1"]) as client:
         busy(world, client, 1)
