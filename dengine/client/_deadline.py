@@ -7,7 +7,6 @@ Idempotency-Key. All attempts of a write carry the same deadline, which passes b
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import NamedTuple, TypeVar
@@ -71,7 +70,8 @@ class Deadlines:
 
     def is_due(self, now: float) -> bool:
         """Return whether the next write must fetch a deadline."""
-        return now >= self.current.refresh_at or time.time() >= self.current.wall_expires
+        current = self.current
+        return now >= current.refresh_at or self.network.wall_time() >= current.wall_expires
 
     def write(
         self,
@@ -109,7 +109,7 @@ class Deadlines:
 
         It moves on from a silent address, or the write would go to a frozen proxy without one.
         """
-        started, wall = self.network.now(), time.time()
+        started, wall = self.network.now(), self.network.wall_time()
         share = min(timeout * FETCH_SHARE, MAX_FETCH_S)
         seconds = max(share, FETCH_LATENCIES * self.latency.seconds)
         old = self.current
@@ -127,5 +127,6 @@ class Deadlines:
             refresh_at = started + reuse_s * REFRESH_SHARE
             self.current = Deadline(header, refresh_at, started + reuse_s, wall + reuse_s)
         elif now >= self.current.expires or wall >= self.current.wall_expires:
-            self.current = Deadline("", now + PAUSE_S, now + PAUSE_S, time.time() + PAUSE_S)
+            wall = self.network.wall_time()
+            self.current = Deadline("", now + PAUSE_S, now + PAUSE_S, wall + PAUSE_S)
         return min(now - started, seconds)  # more: the event loop was blocked

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import sys
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
@@ -27,6 +28,7 @@ class Network:
 
     def __init__(self) -> None:
         self.now: Callable[[], float] = monotonic
+        self.wall_time: Callable[[], float] = time.time
         self.wait = readiness.wait
         self.poller = readiness.poller
 

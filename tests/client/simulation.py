@@ -226,6 +226,8 @@ class World(Network):
     def now(self):
         return self.time
 
+    wall_time = now
+
     def connect(self, family, address):
         return Socket(self, address[0])
 

@@ -77,7 +77,7 @@ def test_deadline_is_reused_until_either_clock_has_passed_its_age(peer, client_c
         for idle_s in (0, 1, 3600):
             client_clock.now += idle_s
             client.put("k", "v")
-        monkeypatch.setattr(time, "time", lambda now=time.time: now() + 3600)  # a laptop has slept
+        monkeypatch.setattr(client._network, "wall_time", lambda: time.time() + 3600)  # a sleep
         client.put("k", "v")
     assert carried == ["1", "1", "2", "3"]
 
