@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from dengine.config._schema import Limits
 
 NO_KEY = 404, OUTCOMES["NO_KEY"].code
+MAX_COMMIT_S = 5.0  # the rest of a longer commit counts as a pause of the process
 BOUNDS = ("prefix", "start", "end", "limit")
 USUAL_QUERIES: dict[str, Consistency] = {  # quicker than `parse_query`
     "": "linearizable",
@@ -113,16 +114,17 @@ class Deletions:
 
     async def __call__(self, request: Request) -> Response:
         revisions: list[int] = []  # of the commits so far
-        started, expires_ms = monotonic(), write_expires_ms.get()
 
         async def delete(count: int) -> int:
             command = build_delete_range(
                 fields.get("prefix"), fields.get("start"), fields.get("end"), count
             )
+            started = monotonic()
             result = await commit(self.engine, request, command, len(revisions))
             revisions.append(result.revision)
-            if expires_ms:  # a large range takes long, but a pause of the machine must still count
-                write_expires_ms.set(expires_ms + int((monotonic() - started) * 1000))
+            if expires_ms := write_expires_ms.get():  # a large range may take any time
+                seconds = min(monotonic() - started, MAX_COMMIT_S)
+                write_expires_ms.set(expires_ms + round(seconds * 1000))
             return result.number
 
         try:
