@@ -84,9 +84,10 @@ def sentence(text: str) -> str:
     return text[:1].upper() + text[1:]
 
 
+DEADLINE_PASSED = "its Dengine-Deadline has passed"  # a cause of PROPOSED_NOTHING
+
 # Keyed by the names of the core's `Problem` (dengine/_core/http/response.pxd). Rows that are only
 # reached through a Status need no Problem. If rows share a code, clients default to the first.
-DEADLINE_PASSED = "its Dengine-Deadline has passed"  # a cause of PROPOSED_NOTHING
 OUTCOMES: dict[str, OutcomeSpec] = {
     # ---------------------------------------------------------------- results of valid requests
     "NO_KEY": OutcomeSpec(

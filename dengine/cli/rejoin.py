@@ -75,7 +75,7 @@ def rejoin(directory: str, config_path: str, health: str) -> None:
     try:
         peers = [query_peer(url, setup) for url in urls_of(health)]
     except errors.UnavailableError as error:
-        raise errors.UnavailableError(f"{error}; --health lists only the other nodes") from None
+        raise errors.UnavailableError(f"{error}; --health must list only the other nodes") from None
     if not peers:
         raise click.UsageError("--health must list the health endpoints of all other nodes.")
     require_own_cluster(peers, setup)

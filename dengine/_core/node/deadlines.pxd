@@ -29,7 +29,8 @@ cdef class Deadlines:
     cdef uint64_t sample_due_us             # 0: this process has never caught up in a cluster
 
     cdef void on_append(self, uint64_t term, uint64_t link, uint64_t commit) noexcept
-    # Call after applying entries. Return whether the next step can send the writes that it held.
+    # Call after applying entries, except on a single node. Return whether the next step can send
+    # the writes that it held.
     cdef bint end_step(self, uint64_t now_us) except -1
     cdef uint64_t now_ms(self) noexcept                         # the replicated time
     cdef bint is_late(self, Waiter write) noexcept

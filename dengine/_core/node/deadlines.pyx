@@ -18,8 +18,7 @@ cdef class Deadlines:
             self.request_due_us = 0
 
     cdef bint end_step(self, uint64_t now_us) except -1:
-        if (not self.core.single_node and now_us >= self.sample_due_us
-                and (self.sample_due_us or self.has_caught_up())):
+        if now_us >= self.sample_due_us and (self.sample_due_us or self.has_caught_up()):
             self.take_sample(now_us)
         if not self.holds_writes:
             return False
