@@ -9,12 +9,14 @@ median, over the faults of a scenario, of the longest write of each caller.
 import asyncio
 import os
 import statistics
+import subprocess
 import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from functools import partial
 from http.client import HTTPConnection, HTTPException
 from typing import NamedTuple
 
@@ -131,22 +133,56 @@ def under_load(cluster: Deployment, faults: Iterator[int]) -> Iterator[str]:
             yield f"{name}: {failed} of {len(writes)} failed, pause {pause:.3f} s"
 
 
+def restart(cluster: Deployment) -> None:
+    for node in cluster.nodes.values():
+        node.kill()
+    for node in cluster.nodes.values():
+        node.start()
+
+
+def administer(cluster: Deployment, *arguments: str) -> None:
+    """Run a command on the machine of node 1."""
+    command = [*cluster.network.enter(1), sys.executable, "-m", "dengine", *arguments]
+    subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+
+
+def restore(cluster: Deployment, backup: str) -> None:
+    first, *others = cluster.nodes.values()
+    for node in cluster.nodes.values():
+        node.kill()
+        node.wipe()
+    administer(cluster, "restore", backup, str(first.directory / "disk/db"))
+    for node in cluster.nodes.values():
+        node.start()
+    assert comes_back(first, "/ready")
+    for node in others:
+        options = "--promote", "--health", url((first.host, first.health))
+        administer(cluster, "member", "add", str(node.id), f"{node.host}:{node.raft}", *options)
+
+
 def first_writes(cluster: Deployment) -> Iterator[str]:
     """After an idle time above the retention, in which a lease keeps the replicated time running,
-    and after each of five restarts of all nodes."""
+    after each of five restarts of all nodes, and after restores that move the time back and on."""
+    first = cluster.nodes[1]
+    early, late = (str(first.directory / name) for name in ("early.backup", "late.backup"))
+
+    def idle() -> None:
+        administer(cluster, "backup", url((first.host, first.health)), early)
+        time.sleep(60)
+        administer(cluster, "backup", url((first.host, first.health)), late)
+
+    events = [idle, *[partial(restart, cluster)] * 5]
+    events += [partial(restore, cluster, backup) for backup in (early, late)]
     with callers_of(cluster, [1]) as callers, Client(url(cluster.proxies["nginx"])) as client:
         client.put("lease", "v", ttl=3600)
         failed = {name: int(write(caller).failed) for name, caller in callers.items()}
-        time.sleep(60)
-        for restart in range(6):
-            for step in ("kill", "start") if restart else ():
-                for node in cluster.nodes.values():
-                    getattr(node, step)()
+        for event in events:
+            event()
             assert all(comes_back(node, "/health") for node in cluster.nodes.values())
             with ThreadPoolExecutor(len(callers)) as pool:
                 for name, result in zip(callers, pool.map(write, callers.values()), strict=True):
                     failed[name] += result.failed
-    return (f"{name}: {count} of 7 failed" for name, count in failed.items())
+    return (f"{name}: {count} of {len(events) + 1} failed" for name, count in failed.items())
 
 
 def main() -> None:
