@@ -73,6 +73,18 @@ def test_requests_wait_for_a_normal_election(make, seed):
     assert wait_for(c, *(c.put(i, b"k", b"v").fail_over() for i in others)) == [Status.OK] * 2
 
 
+def test_end_of_an_earlier_pause_does_not_resume_a_paused_machine(make):
+    """The simulator would run the leader with a stopped clock, and so with an endless lease."""
+    c = make()
+    old, others = c.leader(), followers(c)
+    c.pause(old, SECOND)
+    c.pause_machine(old)
+    request = c.get(old, b"k", EVENTUAL)
+    assert wait_for(c, c.put(others[0], b"k", b"v")) == [Status.OK]
+    c.run_for(2 * SECOND)
+    assert request.status < 0
+
+
 def test_pause_of_all_nodes_does_not_count_as_an_outage(stage):
     c = stage(3)
     for node in range(3):

@@ -343,7 +343,7 @@ cdef class Nodes(Events):
 
     def resume(self, SimNode node not None):
         """Resume a paused node in the worst order: its timer first, then the deferred events."""
-        if not node.paused:
+        if not node.paused or node.disk.state.clock.base_us == NULL:    # or its whole machine
             return 0
         node.paused = False
         deferred = node.deferred
