@@ -225,12 +225,14 @@ def test_session_registration_for_another_node(cluster):
         assert "session" in refused(cluster, node, peer, FORWARD, body)
 
 
-def test_duplicate_session_registration_changes_nothing(cluster):
-    """The duplicate arrives late, while writes of the session are in flight."""
+@pytest.mark.parametrize("is_member", [True, False], ids=["duplicate", "removed directory"])
+def test_late_session_registration_changes_nothing(cluster, is_member):
+    """Writes of the session are in flight. A leader of 0.7 also proposes for removed nodes."""
     leader = cluster.leader()
     node = (leader + 1) % 3
     setup = cluster.nodes[node].setup
-    command = struct.pack("<BQQQQQQ", REGISTER, 0, 0, 0, node + 1, setup.incarnation, setup.nonce)
+    incarnation = setup.incarnation if is_member else setup.incarnation + 1
+    command = struct.pack("<BQQQQQQ", REGISTER, 0, 0, 0, node + 1, incarnation, setup.nonce)
     body = struct.pack("<II", 1, len(command)) + command
     put = cluster.put(node, b"k", b"v")
     frame = build_frame(FORWARD, 0, cluster.states()[leader]["term"], body)

@@ -273,7 +273,7 @@ MUTANTS = {
     85: Mutant(
         "a late duplicate registration ends its session",
         "Retries",
-        ("tests/core/test_frames.py::test_duplicate_session_registration_changes_nothing",),
+        ("tests/core/test_frames.py::test_late_session_registration_changes_nothing",),
     ),
     86: Mutant("deleting a missing key reports revision 0", "Store"),
     87: Mutant("deleting a missing key increments the revision", "Store"),
@@ -547,9 +547,7 @@ MUTANTS = {
     159: Mutant(
         "the session of a removed node stays open", "Retries", ("tests/core/test_membership.py",)
     ),
-    160: Mutant(
-        "a removed node can register a session", "Retries", ("tests/core/test_membership.py",)
-    ),
+    160: Mutant("a removed node can register a session", "Retries", ("tests/core/test_frames.py",)),
     161: Mutant(
         "a voter is removed although the rest cannot form a quorum",
         "Membership",
