@@ -284,12 +284,17 @@ def url_of(listener: socket.socket) -> str:
     return f"http://127.0.0.1:{listener.getsockname()[1]}"
 
 
+def without_deadline(client):
+    """Make a write the first request. The fetch of a deadline would advance a scripted clock."""
+    client._deadlines.current = Deadline("", *[float("inf")] * 3)
+    return client
+
+
 def test_silent_node_does_not_use_up_the_timeout(kind, peer, silent, client_clock):
     with kind([url_of(silent), peer.url], timeout=60) as client:
-        client._deadlines.current = Deadline("", *[float("inf")] * 3)  # so the write comes first
         started = client_clock.now
         client_clock.silent = lambda _: client_clock.now == started
-        assert client.put("k", "v") == 1
+        assert without_deadline(client).put("k", "v") == 1
         assert client.get("k") == b"v"
         assert client_clock.now - started < 0.5
     kept, _ = silent.accept()
@@ -346,7 +351,7 @@ def test_no_hedged_requests_to_a_cluster_that_is_usually_slow(
         started = client_clock.now
         client_clock.silent = tick
         peer.fail = lambda _: not eventually("time passes", lambda: client_clock.now > started, 20)
-        client.put("k", "v")
+        without_deadline(client).put("k", "v")
     assert not other.requests
 
 
@@ -371,7 +376,7 @@ def test_write_without_a_leader_is_known_to_have_failed(kind, peer, monkeypatch,
             kind([node.url for node in nodes], timeout=1.0) as client,
             pytest.raises(errors.NotProposedError, match="nothing was changed"),
         ):
-            client.put("k", "v")
+            without_deadline(client).put("k", "v")
         assert sum(node.requests.count("PUT /kv/k") for node in nodes) == 2
 
 
