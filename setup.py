@@ -74,13 +74,20 @@ HOT = {
     "store/kv",
     "store/tree",
     "store/command",
+    "store/txn",
+    "store/txn_builder",
+    "store/txn_codec",
     "calls/store",
     "calls/engine",
     "calls/future",
 }
-INLINE = (
-    ["--param=max-inline-insns-auto=120", "--param=max-inline-insns-single=200"] if LINUX else []
-)
+INLINE_LIMITS = {
+    "max-inline-insns-auto": 120,
+    "max-inline-insns-single": 200,
+    "large-function-insns": 6000,
+    "large-unit-insns": 40000,
+}
+INLINE = [f"--param={name}={limit}" for name, limit in INLINE_LIMITS.items()] if LINUX else []
 # These do little work per request, or spend it in the interpreter and other modules. -O1 compiles
 # them in 60 % of the time; `make guard` shows what that costs.
 COLD = set(

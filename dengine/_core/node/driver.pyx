@@ -212,7 +212,7 @@ cdef class Driver:
                 or (self.requests.backlog.count != 0 and self.requests.has_work(now_us)))
 
     @cython.final
-    cdef int serve_peers(self, uint64_t now_us) except -1:
+    cdef inline int serve_peers(self, uint64_t now_us) except -1:
         """Continue snapshot transfers and membership changes, and announce new watches."""
         cdef Core core = self.core
         if unlikely(core.transfer.requesting):
@@ -243,7 +243,7 @@ cdef class Driver:
         return self.requests.register(now_us)   # leaders of all releases append a duplicate
 
     @cython.final
-    cdef int deliver_results(self) except -1:
+    cdef inline int deliver_results(self) except -1:
         """Deliver results, and notify state machines and watchers."""
         cdef Core core = self.core
         cdef size_t delivered
@@ -276,7 +276,7 @@ cdef class Driver:
                 and self.last_us > self.core.current_us + 2 * self.core.election_us())
 
     @cython.final
-    cdef int reap(self, uint64_t now_us) except -1:
+    cdef inline int reap(self, uint64_t now_us) except -1:
         """Process the jobs that the workers have finished."""
         if has_finished_job(self.core.flusher.ring):
             self.reap_flusher(now_us)
@@ -351,7 +351,7 @@ cdef class Driver:
         return self.snapshots.skip_to_snapshot(0)
 
     @cython.final
-    cdef int count_durable(self, uint64_t now_us) except -1:
+    cdef inline int count_durable(self, uint64_t now_us) except -1:
         cdef uint64_t index = self.core.log.durable(now_us)
         if index <= self.core.raft.durable:
             return 0
@@ -501,7 +501,7 @@ cdef class Driver:
         return 0
 
     @cython.final
-    cdef int check_role(self) except -1:
+    cdef inline int check_role(self) except -1:
         cdef Raft raft = self.core.raft
         cdef uint64_t leader = raft.known_leader()
         if (raft.saved_term == self.seen_term and leader == self.seen_leader
