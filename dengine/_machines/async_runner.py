@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from dengine._core.calls.machine_loop import CommandContext, is_only_success, release
+from dengine._core.calls.machine_loop import CommandContext, is_only_success, pop_settled, release
 from dengine._core.calls.machines import (
     attach_runner,
     build_command,
@@ -266,9 +266,9 @@ class AsyncRunner:
     def wake_waiters(self) -> None:
         runner = self.runner
         release(runner.held, runner.settled, self.results, self.loop, resolve)
-        while self.results and (number := next(iter(self.results))) <= runner.settled:
+        for waiter in pop_settled(self.results, runner.settled):
             resolve(
-                self.results.pop(number),
+                waiter,
                 outcome_unknown("arrived as part of another node's state, without its result"),
                 ok=False,
             )

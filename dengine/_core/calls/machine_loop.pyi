@@ -36,6 +36,9 @@ def release(
 ) -> None:
     """Pass the `held` results of the commands up to `settled` to their waiters in `results`."""
 
+def pop_settled(results: dict[int, Any], settled: int) -> list[Any]:
+    """Remove and return the waiters of the commands up to `settled`."""
+
 class CommandContext:
     """The current state machine command and its deterministic inputs, the same on all nodes."""
 

@@ -108,6 +108,20 @@ def release(held, uint64_t settled, results, loop, deliver) -> None:
         loop.call_soon(run_callbacks, finished)
 
 
+def pop_settled(dict results not None, uint64_t settled) -> list:
+    """Remove and return the waiters of the commands up to `settled`.
+
+    The node's thread adds to `results`. Unlike Python code, this holds the GIL while it iterates.
+    """
+    cdef list waiters = []
+    while results:
+        number = next(iter(results))
+        if <uint64_t>number > settled:
+            break
+        waiters.append(results.pop(number))
+    return waiters
+
+
 cdef class CommandContext:
     """The current state machine command and its deterministic inputs, the same on all nodes."""
     cdef public uint64_t number             # of the command
