@@ -2,12 +2,13 @@
 
 import asyncio
 import sys
-import time
+from concurrent.futures import ThreadPoolExecutor
 
 import dengine
+from tests.support.cluster import eventually
 from tests.support.engines import run
 
-CALLERS = 300
+COMMANDS = 30
 
 
 class Counter(dengine.Machine):
@@ -20,29 +21,33 @@ class Counter(dengine.Machine):
         return self.total
 
 
-def test_commands_that_commit_at_any_point_of_a_step(tmp_path):
+def test_commands_that_commit_while_callers_are_woken(tmp_path):
     async def main():
         async with dengine.Engine.open(
             tmp_path / "data", loop="own", machines={"counter": Counter()}
         ) as engine:
             counter = engine.machine("counter")
 
-            async def add_from_another_loop():
-                calls = []
-                for _ in range(CALLERS):
-                    calls.append(counter.add())
-                    await asyncio.sleep(0.001)
-                return await asyncio.gather(*calls)
+            async def add():
+                return await counter.add()
 
-            def switch_threads(frame, event, _):
-                if event == "c_return" and frame.f_code.co_filename.endswith("async_runner.py"):
-                    time.sleep(0.001)
+            def commit_another(frame, event, _):
+                """Threads can switch whenever a built-in function returns."""
+                is_switch = event == "c_return" and frame.f_code.co_name == "wake_waiters"
+                if is_switch and len(calls) < COMMANDS:
+                    callers = frame.f_locals["self"].results
+                    before = len(callers)
+                    calls.append(threads.submit(asyncio.run, add()))
+                    eventually("the commit", lambda: len(callers) > before, 10)
 
-            sys.setprofile(switch_threads)
+            calls = []
+            sys.setprofile(commit_another)
             try:
-                totals = await asyncio.to_thread(asyncio.run, add_from_another_loop())
+                totals = [await add()]
+                totals += [await asyncio.wrap_future(call) for call in calls]
             finally:
                 sys.setprofile(None)
-            assert sorted(totals) == list(range(1, CALLERS + 1))
+            assert sorted(totals) == list(range(1, COMMANDS + 2))
 
-    run(main())
+    with ThreadPoolExecutor(COMMANDS) as threads:
+        run(main())
