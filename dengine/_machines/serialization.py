@@ -406,7 +406,10 @@ class Linked(ByName):
 
 
 def has_changed_keys(container: Collection[object]) -> bool:
-    """A copy keeps the stored hashes, while keys from an iterator are hashed again."""
+    """A copy keeps the stored hashes, while keys from an iterator are hashed again.
+
+    The copy of an OrderedDict does not keep them; see `KeyRecorder`.
+    """
     copy = set(dict(container) if isinstance(container, dict) else container)
     return copy != set(iter(container))
 
@@ -447,6 +450,35 @@ class Restricted(pickle.Unpickler):
         return found
 
 
+class KeyRecorder(Restricted):
+    """Records the hash that each key has when it is added to an OrderedDict."""
+
+    def __init__(self, data: bytes) -> None:
+        super().__init__(io.BytesIO(data[DIGEST:]))
+        self.hashes: list[tuple[object, int]] = []
+
+    def find_class(self, module: str, name: str) -> object:
+        hashes = self.hashes
+        if (found := super().find_class(module, name)) is not OrderedDict:
+            return found
+
+        class Recording(OrderedDict[object, object]):
+            def __setitem__(self, key: object, value: object) -> None:
+                hashes.append((key, hash(key)))
+                super().__setitem__(key, value)
+
+        return Recording
+
+
+def loses_ordered_keys(data: bytes) -> bool:
+    """Return whether loading adds a half-built key to an OrderedDict, and then changes its hash."""
+    if b"OrderedDict" not in data:
+        return False
+    recorder = KeyRecorder(data)
+    recorder.load()
+    return any(hash(key) != added_with for key, added_with in recorder.hashes)
+
+
 def canonical(value: object) -> bytes:
     out = io.BytesIO()
     pickler = Canonical(out, PROTOCOL)
@@ -481,7 +513,8 @@ def dump_linked(attributes: dict[str, object], out: io.BytesIO) -> None:
     out.write(digest := digest_of(attributes, with_cycles=True))
     with suppress(*SAVE_ERRORS):
         Linked(out, PROTOCOL).dump(attributes)
-        if digest_of(loads(out.getvalue()), with_cycles=True) == digest:
+        data = out.getvalue()
+        if digest_of(loads(data), with_cycles=True) == digest and not loses_ordered_keys(data):
             return
     raise TypeError("the attributes cannot be saved: they have a cycle that cannot be restored")
 

@@ -116,10 +116,20 @@ def test_keys_in_a_cycle_are_found_after_loading(name):
 
 @pytest.mark.parametrize("mapping", [dict, OrderedDict])
 def test_save_fails_if_a_key_would_get_another_hash(mapping):
-    city = City(City("named after it"), mapping())
-    city.roads[city] = 0
-    with pytest.raises(TypeError, match="a cycle that cannot be restored"):
-        dumps({"city": city})
+    """About one key in eight can be found under both hashes, until its dict grows."""
+    for number in range(100):
+        city = City(City(f"named after {number}"), mapping())
+        city.roads[city] = 0
+        with pytest.raises(TypeError, match="a cycle that cannot be restored"):
+            dumps({"city": city})
+
+
+def test_ordered_keys_in_a_cycle_are_found_after_loading():
+    city = City("a", OrderedDict(first=0))
+    city.roads[city] = 1
+    loaded = loads(dumps({"city": city}))["city"]
+    assert type(loaded.roads) is OrderedDict
+    assert [*loaded.roads.items()] == [("first", 0), (loaded, 1)]
 
 
 def test_cycles_through_the_private_and_extra_fields_of_a_model():
