@@ -29,10 +29,11 @@ COMMITS = {
     "0.5": "2413fc08",
     "0.6": "59b4d6d2",
     "0.7": "9ddd4f29",
+    "0.8": "3980e969",
 }
 PREVIOUS = [*COMMITS][-1]
 # The highest cluster version of each release, and of the current version.
-LEVELS = {"0.1": 1, "0.2": 2, "0.3": 3, "0.4": 4, "0.5": 4, "0.6": 5, "0.7": 5}
+LEVELS = {"0.1": 1, "0.2": 2, "0.3": 3, "0.4": 4, "0.5": 4, "0.6": 5, "0.7": 5, "0.8": 5}
 LEVEL = 5
 RELEASED = {release: ROOT / "build" / "released" / release for release in LEVELS}
 THIS = Path(os.environ.get("DENGINE_TREE", ROOT)).resolve()
