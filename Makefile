@@ -39,7 +39,10 @@ PREPARE = --no-print-directory --silent --jobs 2 -f $(firstword $(MAKEFILE_LIST)
 
 # One worker more than there are cores, since many tests wait for a process or a timeout.
 PROCESSES ?= $(shell cores=$$(nproc); echo $$((cores < 8 ? cores + 1 : 8)))
-PYTEST = $(RUN) -m pytest --numprocesses $(PROCESSES) --dist worksteal
+# Each run has a new hash seed, which its command line shows. Set it to repeat a failure.
+PYTHONHASHSEED ?= $(strip $(shell od -An -N4 -tu4 /dev/urandom))
+SEEDED = PYTHONHASHSEED=$(PYTHONHASHSEED)
+PYTEST = $(SEEDED) $(RUN) -m pytest --numprocesses $(PROCESSES) --dist worksteal
 
 export DENGINE_BUILD
 # The tests start hundreds of processes, each of which would compile its modules again.
@@ -112,7 +115,7 @@ test-lowest: $(BUILT_SIM) ## run the quick tests on the lowest allowed versions 
 		--config-settings editable_mode=compat --editable '.[test]' -r .venv/requires
 	build/lowest/bin/pip install --quiet --disable-pip-version-check --no-compile \
 		--no-warn-conflicts -r build/lowest/requirements
-	build/lowest/bin/python -m pytest --numprocesses $(PROCESSES) --tier quick $(TESTS)
+	$(SEEDED) build/lowest/bin/python -m pytest --numprocesses $(PROCESSES) --tier quick $(TESTS)
 
 # The modules of each Python have their own suffix, so they lie side by side, and share the C files.
 # Those would count as outdated if the .pxd files of the newly installed Cython kept their dates.

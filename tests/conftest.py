@@ -69,6 +69,7 @@ LONG = (
 ALL_LONG = re.compile(r"^pytestmark = .*pytest\.mark\.long", re.MULTILINE)
 LONG_TIMEOUT_S = 600  # pyproject.toml has the limit of a quick test
 WORKERS = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+HASH_SEED = os.environ.get("PYTHONHASHSEED")  # `make` chooses one
 # Background jobs ignore SIGINT and nohup ignores SIGHUP; the nodes would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
@@ -205,6 +206,13 @@ def pytest_sessionstart() -> None:
 
 def pytest_collection_finish() -> None:
     gc.freeze()  # keep the collected tests out of later collections
+    # Nodes must agree whatever their seeds are, so each process that a test starts gets its own.
+    os.environ.pop("PYTHONHASHSEED", None)
+
+
+def pytest_terminal_summary(terminalreporter: Any, exitstatus: int) -> None:
+    if exitstatus and HASH_SEED:
+        terminalreporter.write_line(f"repeat this run with PYTHONHASHSEED={HASH_SEED}")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
