@@ -25,7 +25,6 @@ class Ticker:
     """The ticker thread of one store. Holds only a weak reference to the store."""
 
     def __init__(self, store: LocalStore, downtime: Downtime) -> None:
-        """Raise RuntimeError if the thread cannot be started."""
         self._stop: SimpleQueue[None] = SimpleQueue()  # Ctrl-C can leave an Event locked
         self._thread = threading.Thread(
             target=_run,
@@ -33,12 +32,21 @@ class Ticker:
             daemon=True,
             args=(weakref.ref(store), downtime, self._stop),
         )
-        start_thread(self._thread)
+
+    def start(self) -> bool:
+        """Return False on failure. The next write then expires keys and tries again."""
+        try:
+            start_thread(self._thread)
+        except RuntimeError as error:
+            log.warning("cannot start the expiry thread, so keys expire only on writes: %s", error)
+            return False
+        return True
 
     def end(self) -> None:
         """Stop the thread and wait for it to exit."""
         self._stop.put(None)
-        if self._thread is not threading.current_thread():  # it may have dropped the last reference
+        # It may not have started, or be this thread, which has dropped the store's last reference.
+        with suppress(RuntimeError):
             self._thread.join()
 
 
@@ -53,12 +61,3 @@ def _run(reference: weakref.ref[LocalStore], downtime: Downtime, stop: SimpleQue
         downtime.update(store._driver)
         pause = BACKLOG_TICK_S if is_expiring(store) else TICK_S
         del store
-
-
-def start_ticker(store: LocalStore, downtime: Downtime) -> Ticker | None:
-    """Start a ticker, or return None on failure. The next write expires keys and tries again."""
-    try:
-        return Ticker(store, downtime)
-    except RuntimeError as error:
-        log.warning("cannot start the expiry thread, so keys expire only on writes: %s", error)
-        return None

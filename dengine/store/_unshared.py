@@ -38,7 +38,7 @@ from dengine.errors import (
     without_machines,
 )
 from dengine.store._base import BaseStore
-from dengine.store._ticker import Ticker, start_ticker
+from dengine.store._ticker import Ticker
 
 if TYPE_CHECKING:
     from dengine._machines.base import Machine
@@ -96,7 +96,7 @@ class Store(LocalStore, BaseStore):
             LocalStore.__init__(self, driver)
             while status.is_starting(driver):
                 time.sleep(0.001)
-                self._tick()
+                self._step()
             directory.serving = True
             directory.downtime.update(driver)
             if runner is not None:
@@ -112,8 +112,7 @@ class Store(LocalStore, BaseStore):
         self._closed = False
         _open.add(self)
         self._warn_of_version()
-        if not self._ticking and self._needs_ticks():
-            self._start_ticking()
+        self._ensure_ticker()
         return self
 
     def _warn_of_version(self) -> None:
@@ -200,14 +199,11 @@ class Store(LocalStore, BaseStore):
             raise
         return self._directory.path_of(self._directory.newest_snapshot(self._driver))
 
-    def _start_ticking(self) -> None:
+    def _start_ticker(self) -> bool:
         """Start the thread that runs steps while there are no calls. Called by the core."""
-        self._ticking = True
-        ticker = None
-        try:
-            self._ticker = ticker = start_ticker(self, self._directory.downtime)
-        finally:
-            self._ticking = ticker is not None
+        # Assigned first: once the thread runs, it may exit, and another thread start the next.
+        self._ticker = ticker = Ticker(self, self._directory.downtime)
+        return ticker.start()
 
     def close(self) -> None:
         """Sync pending writes and close the store. Idempotent."""

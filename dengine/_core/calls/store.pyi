@@ -32,16 +32,14 @@ class LocalStore:
         """Apply a `Write` built by `calls.writes`, and return its result."""
     def check(self) -> None:
         """Raise `ClosedError`, `ForkedError` or the node's fatal error if the store is unusable."""
-    _ticking: bool
-    def _needs_ticks(self) -> bool:
-        """Return whether steps must run without calls."""
+    def _step(self) -> None:
+        """Run one step to advance time."""
     def _tick(self) -> bool:
-        """Run one step to advance time, and return whether more ticks are needed."""
-    def _start_ticking(self) -> None:
-        """Hook called when ticks become necessary.
-
-        A subclass sets `_ticking`, then calls `_tick` every 100 ms until it returns False.
-        """
+        """Run a step for the ticker thread. Return False if that thread must exit."""
+    def _ensure_ticker(self) -> None:
+        """Start a ticker thread if one is needed."""
+    def _start_ticker(self) -> bool:
+        """Hook: start a thread that calls `_tick` every 100 ms, and return whether that worked."""
     def _take_loaded(self, driver: Driver) -> None: ...
     def _get_many(
         self, keys: Iterable[Bytes], consistency: str, timeout: float | None

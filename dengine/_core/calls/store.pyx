@@ -224,12 +224,12 @@ cdef class LocalStore(WriteCalls):
 
     cdef int wait_ticking(self, Call call) except -1:
         self.driver.submit(call)
-        self._tick()
+        self._step()
         while not call.finished:
             time.sleep(TICK_S)                      # gevent switches here
             if unlikely(self.forked):
                 self.raise_unusable()
-            self._tick()
+            self._step()
         if call.outcome.status != OK:
             self.raise_failure(call)
         return 0
@@ -249,21 +249,34 @@ cdef class LocalStore(WriteCalls):
                  or (self._ticking and not core.background.is_drained()))
                 and self.usable and core.failed is None)
 
-    def _needs_ticks(self) -> bool:
-        return self.needs_ticks()
-
-    def _tick(self) -> bool:
-        """Run one step to advance time, and return whether more ticks are needed."""
+    def _step(self):
+        """Run one step to advance time."""
         self.core.flusher.quiet = False
         self.driver.run()
         self.core.flusher.kick()
-        if self._ticking and self.needs_ticks():
-            return True
-        self._ticking = False                   # atomic with the check: a new lease restarts ticks
-        return False
 
-    def _start_ticking(self):
-        """Hook: a subclass sets `_ticking`, then calls `_tick` every 100 ms until that is False."""
+    def _tick(self) -> bool:
+        """Run a step for the ticker thread. Return False if that thread must exit."""
+        self._step()
+        # No other thread runs between the check and the assignment, so a new lease is not missed.
+        self._ticking = self._ticking and self.needs_ticks()
+        return self._ticking
+
+    def _ensure_ticker(self):
+        """Start a ticker thread if one is needed. From then on, only it clears `_ticking`."""
+        cdef bint has_started = False
+        if self._ticking or not self.needs_ticks():
+            return
+        self._ticking = True
+        try:
+            has_started = self._start_ticker()
+        finally:
+            if not has_started:
+                self._ticking = False
+
+    def _start_ticker(self) -> bool:
+        """Hook: start a thread that calls `_tick` every 100 ms, and return whether that worked."""
+        return False
 
     cdef int wait_for_space(self, uint64_t timeout_us) except -1:
         """Wait while space is being freed, so that a put right after a delete succeeds."""
@@ -332,7 +345,7 @@ cdef class LocalStore(WriteCalls):
                 PyErr_CheckSignals()
                 if (call.has_timeout and not call.finished and self.usable
                         and self.core.io.now_us(self.core.io.ctx) >= call.deadline_us):
-                    self._tick()                # the driving thread may be blocked in an fsync
+                    self._step()                # the driving thread may be blocked in an fsync
         finally:
             self.core.flusher.kick()
             if self.active_call is None and self.waiting:
@@ -445,7 +458,7 @@ cdef inline Call run_write(LocalStore store, uint8_t op, bytes command, uint64_t
     elif op != TXN:                         # do not retain a transaction's large results
         store.last = call
     if unlikely(not store._ticking and store.needs_ticks()):
-        store._start_ticking()
+        store._ensure_ticker()
     if unlikely(call.outcome.status > CONFLICT):
         store.raise_failure(call)
     return call
