@@ -138,7 +138,9 @@ cdef class SharedCalls(WriteCalls):
 
     def _get_many(self, keys, consistency, timeout):
         cdef uint8_t policy = parse_policy(consistency)
-        cdef list names = keys[:] if is_key_list(keys) else check_keys(keys)    # `memory` may yield
+        if type(keys) is list:
+            keys = list(keys)                   # other threads may change it, even during a slice
+        cdef list names = keys if is_key_list(keys) else check_keys(keys)
         check_timeout(timeout)
         found = self.memory(1 + len(names)).values(names, policy)
         if found is NotImplemented:

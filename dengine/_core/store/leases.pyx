@@ -195,11 +195,11 @@ cdef class Leases:
         return size
 
     cdef list list_keys(self, uint64_t id, bytes above, size_t limit):
+        cdef list out = []                      # first: a collection lets other threads write
         cdef const Item *item = self.find(id)
         cdef uint64_t tree_key = htobe64(id)
         cdef bytes first = (<const char *>&tree_key)[:ID] + above + (b"\0" if above else b"")
         cdef Cursor at
-        cdef list out = []
         if item == NULL:
             return out
         if item.value_size:

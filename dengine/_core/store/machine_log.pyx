@@ -1,5 +1,11 @@
-"""The log of commands for user-defined state machines. See machine_log.pxd."""
+"""The log of commands for user-defined state machines. See machine_log.pxd.
+
+The node's thread appends to `commands` while the runner's thread reads it. Cython's slices hold a
+pointer to the list's items while they allocate, which can start a collection and let the other
+thread run. CPython's slices allow that, as long as the list only grows meanwhile.
+"""
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.list cimport PyList_GetSlice, PyList_SetSlice
 from libc.stdint cimport uint8_t, uint32_t
 from libc.string cimport memcpy, memset
 
@@ -37,14 +43,15 @@ cdef class MachineLog:
     cdef PinnedMachineLog pin(self):
         cdef PinnedMachineLog pin = PinnedMachineLog.__new__(PinnedMachineLog)
         pin.state = self.state
-        pin.commands = self.commands[:]
+        pin.commands = PyList_GetSlice(self.commands, 0, len(self.commands))
         return pin
 
     # ----------------------------------------------------------------------------- for the runner
     def take(self, size_t limit) -> list[bytes]:
         """Return the next commands, at most `limit`."""
         cdef uint64_t first = self.taken - self.state_number
-        cdef list found = self.commands[first:min(first + limit, self.released - self.state_number)]
+        cdef uint64_t end = min(first + limit, self.released - self.state_number)
+        cdef list found = PyList_GetSlice(self.commands, first, end)
         cdef bytes command
         for command in found:
             self.backlog_bytes -= PyBytes_GET_SIZE(command)
@@ -53,21 +60,20 @@ cdef class MachineLog:
 
     def replay(self) -> list[bytes]:
         """Return the commands after `state` that have already been taken."""
-        return self.commands[:self.taken - self.state_number]
+        return PyList_GetSlice(self.commands, 0, self.taken - self.state_number)
 
     def checkpoint(self, uint64_t number, bytes state not None) -> None:
         """Replace the commands up to `number`, which must have been taken, with `state`."""
-        cdef bytes command
-        cdef Py_ssize_t n = number - self.state_number
+        cdef Py_ssize_t i, n = number - self.state_number
         if not self.state_number <= number <= self.taken:
             raise ValueError(f"cannot checkpoint at command {number}; it must be from "
                              f"{self.state_number} to {self.taken}")
-        for command in self.commands[:n]:
-            self.size -= PyBytes_GET_SIZE(command)
+        for i in range(n):
+            self.size -= PyBytes_GET_SIZE(self.commands[i])
         # No other thread can run between these three updates, so a snapshot sees all or none.
         self.state = state
         self.state_number = number
-        del self.commands[:n]
+        PyList_SetSlice(self.commands, 0, n, ())
 
 
 cdef class PinnedMachineLog:

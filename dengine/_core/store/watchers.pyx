@@ -1,6 +1,9 @@
 """Builds the events of watchers, and wakes those affected by a change. See watchers.pxd.
 
 The subclasses in calls/watch implement the waiting.
+
+Any thread may use a watcher. The garbage collector is off while the filters change or the history
+is read, since a finalizer could end another watcher, or release the GIL to a thread that writes.
 """
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_GET_SIZE
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -27,7 +30,12 @@ cdef class Watcher:
             raise RequestError("cannot watch because this node keeps no history of changes; set "
                                "watch.history_bytes above 0")
         self.done = registry.state.kv.revision if since is None else since
-        self.filter = registry.filter_of(key, prefix, start, end, detail)
+        cdef bint gc_was_enabled = PyGC_Disable()
+        try:
+            self.filter = registry.filter_of(key, prefix, start, end, detail)
+        finally:
+            if gc_was_enabled:
+                PyGC_Enable()
         if self.filter.watchers == 0:
             self.filter.caught_up = self.done
         self.filter.watchers += 1
@@ -47,9 +55,14 @@ cdef class Watcher:
         if registry.count == 0 and registry.state is not None:
             registry.state.history.listener = NULL
         self.filter.watchers -= 1
-        if self.filter.watchers == 0:
-            registry.drop(self.filter)
-        return 0
+        if self.filter.watchers:
+            return 0
+        cdef bint gc_was_enabled = PyGC_Disable()
+        try:
+            return registry.drop(self.filter)
+        finally:
+            if gc_was_enabled:
+                PyGC_Enable()
 
     def __del__(self):
         self.end()
@@ -64,7 +77,6 @@ cdef class Watcher:
         return max(self.done, self.registry.seen) if self.is_waiting else self.done
 
     cdef object take(self):
-        # A finalizer could release the GIL and let another thread change the history.
         cdef bint gc_was_enabled = PyGC_Disable()
         try:
             return self.find()
@@ -166,7 +178,7 @@ cdef class Watchers(EvictionListener):
     # ------------------------------------------------------------------------------ notification
     cdef size_t notify(self) except? 0:
         cdef list woken = []
-        cdef bint gc_was_enabled = PyGC_Disable()           # as in `take`
+        cdef bint gc_was_enabled = PyGC_Disable()
         try:
             self.collect_woken(woken)
         finally:
