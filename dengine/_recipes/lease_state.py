@@ -233,7 +233,7 @@ class Renewals(Generic[L]):
         at = now()
         return {
             id: lease
-            for id, lease in list(self._held.items())
+            for id, lease in self._held.copy().items()
             if at >= self._after(lease, BATCH_FRACTION) and not (lease.lost or lease._exiting)
         }
 
@@ -273,7 +273,7 @@ class Renewals(Generic[L]):
         self._forget_lost()
 
     def _forget_lost(self) -> None:
-        for id in [id for id, lease in list(self._held.items()) if lease.lost]:
+        for id in [id for id, lease in self._held.copy().items() if lease.lost]:
             self.discard(id)
 
     def release_later(self, id: int, lease: L, error: Error) -> bool:
@@ -290,7 +290,7 @@ class Renewals(Generic[L]):
         return True
 
     def next_release(self) -> tuple[int, L] | None:
-        return next(iter(list(self._unreleased.items())), None)
+        return next(iter(self._unreleased.copy().items()), None)
 
     def released(self, id: int, error: Exception | None) -> None:
         lease = self._unreleased.pop(id, None)

@@ -306,13 +306,13 @@ class Attachment(Pool):
         """Wait for the requests that running event loops have started. Each has a deadline."""
         import asyncio
 
-        for loop, channel in list(self.channels.items()):
+        for loop, channel in self.channels.copy().items():
             for id in list(channel.pending):
                 while id in channel.pending and loop.is_running():  # noqa: ASYNC110
                     await asyncio.sleep(0.001)
 
     def _in_loops(self, method: Callable[[Channel], object]) -> None:
-        for loop, channel in list(self.channels.items()):
+        for loop, channel in self.channels.copy().items():
             with suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(method, channel)
 

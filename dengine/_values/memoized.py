@@ -62,7 +62,7 @@ def not_dumped(table: Any) -> Iterator[str]:
         if field.serialization_alias not in (None, name):
             yield name
     for base in table.__mro__:
-        for name, each in vars(base).items():
+        for name, each in vars(base).copy().items():
             is_own = not name.startswith(("_", "model_"))
             if is_own and isinstance(each, property) and name not in table.model_computed_fields:
                 yield name

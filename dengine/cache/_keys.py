@@ -452,7 +452,7 @@ def body_of(kind: type) -> dict[str, object]:
     """Return the methods and constants of a class, in which those of one factory may differ."""
     return {
         name: each
-        for name, each in vars(kind).items()
+        for name, each in vars(kind).copy().items()
         if not name.startswith("__annotate")  # lazy annotations, which capture the whole class
         if (type(each) in PLAIN and not name.startswith("__"))
         or (type(each) is FunctionType and each.__code__.co_qualname.startswith(kind.__qualname__))
@@ -468,7 +468,7 @@ def notebook_body_of(kind: type) -> list[object]:
         with ignoring(TypeError, ValueError):
             defaults = [each.default for each in signature(kind).parameters.values()]
     body = {}
-    for name, each in vars(kind).items():
+    for name, each in vars(kind).copy().items():
         if name.startswith("__annotate"):
             continue
         if functions := functions_in(each):
