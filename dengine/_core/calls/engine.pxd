@@ -38,8 +38,7 @@ cdef class Failure:
 cdef class Mailboxes:
     # All mailboxes of an engine. The driver references this object rather than the engine, so an
     # unreferenced engine can be garbage-collected, which closes its node.
-    cdef dict boxes             # loop -> Mailbox; copy-on-write, replaced under the lock
-    cdef object lock
+    cdef dict boxes             # loop -> Mailbox; replaced and never changed, as threads share it
 
     cdef Mailbox mailbox_for(self, Driver driver, object loop)
 

@@ -29,7 +29,6 @@ from dengine._model.types import Entry
 from dengine.errors import ClosedError, Error
 
 from contextvars import ContextVar
-from threading import Lock
 
 write_expires_ms = ContextVar("write_expires_ms", default=0)
 
@@ -151,7 +150,7 @@ cdef class AsyncCall(Waiter):
         try:
             return self.argument(txn_result(outcome.status == OK, outcome.revision, outcome.number,
                                             self.results))
-        except Error as error:
+        except Exception as error:
             return Failure(error)
 
     cdef object read(self, KV kv):
@@ -223,13 +222,12 @@ cdef class TxnRead(AsyncCall):
     cdef object read(self, KV kv):
         try:
             return self.argument(txn_result(*evaluate(kv, self.key)))
-        except (Error, MemoryError) as error:
+        except Exception as error:
             return Failure(error)
 
 
 cdef class Mailboxes:
     def __init__(self, Driver driver, node_loop):
-        self.lock = Lock()
         self.boxes = {node_loop: Mailbox(driver, node_loop, True)}
 
     def flush(self):
@@ -249,14 +247,13 @@ cdef class Mailboxes:
                 box.values = []
 
     cdef Mailbox mailbox_for(self, Driver driver, object loop):
-        cdef Mailbox box = self.boxes.get(loop)
-        if box is None:
-            box = Mailbox(driver, loop, False)
-            with self.lock:                     # copy: `flush` may be iterating over the old dict
-                boxes = {k: v for k, v in self.boxes.items() if not k.is_closed()}
-                boxes[loop] = box
+        cdef dict old
+        while loop not in (old := self.boxes):
+            boxes = {k: v for k, v in old.items() if not k.is_closed()}
+            boxes[loop] = Mailbox(driver, loop, False)
+            if self.boxes is old:               # unless another thread or a finalizer was faster
                 self.boxes = boxes
-        return box
+        return old[loop]
 
 
 cdef class EngineBase(WriteCalls):
