@@ -41,7 +41,7 @@ class Agreement:
     """Sends a runner's internal commands. Its methods run in `loop`, unless noted otherwise.
 
     `append` appends an encoded command to the log. So does `append_quietly`, whose future resolves
-    only on failure. `wake` schedules a step of the runner.
+    only on failure.
     """
 
     driver: Driver  # set once the node is open
@@ -53,13 +53,11 @@ class Agreement:
         loop: asyncio.AbstractEventLoop,
         append: Callable[[bytes], asyncio.Future[int]],
         append_quietly: Callable[[bytes], asyncio.Future[int]],
-        wake: Callable[[], None],
     ) -> None:
         self.runner = runner
         self.loop = loop
         self.append = append
         self.append_quietly = append_quietly
-        self.wake = wake
         self.caught_up = False  # the node has seen the whole log since it started
         self.transfer: asyncio.Task[None] | None = None  # sends our state to another node
         self.sent: tuple[int, int] | None = None  # (`confirmed`, `resets`) at the last record
@@ -175,7 +173,7 @@ class Agreement:
             await asyncio.sleep(STUCK_S)
         finally:
             self.transfer = None
-            self.wake()
+            runner.wake()
 
     def send(self, key: bytes, args: tuple[object, ...]) -> asyncio.Future[int]:
         """Append an internal command to the log. The future resolves to its number. Thread-safe."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import decimal
+import sys
 import time
 import weakref
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -53,8 +54,30 @@ FIRST_ATTEMPT = b"\xff" * 8  # the end of a client session's fields; see shared/
 T = TypeVar("T")
 
 
+class WeakEngine:
+    """A weak reference to the engine, so that a dropped engine stops its node."""
+
+    reference: weakref.ref[EngineBase] | None = None  # until the engine is started
+
+    def get(self) -> EngineBase:
+        if self.reference is None:
+            raise ClosedError("the engine is not started; use `async with`")
+        if (engine := self.reference()) is None:
+            raise ClosedError(CLOSED)
+        return engine
+
+    def closed_error(self) -> Exception:
+        engine = None if self.reference is None else self.reference()
+        return ClosedError(CLOSED) if engine is None else engine._closed_error()
+
+
 class AsyncRunner:
-    """Runs the machines of one Engine in the event loop in which it was created."""
+    """Runs the machines of one Engine in the event loop in which it was created.
+
+    Only that loop's thread runs the machines and uses the timers. Any thread may register a caller
+    in `results`, `waiting` or `visitors`, and must check `ended` afterwards. The thread that
+    removes a caller resolves its future.
+    """
 
     def __init__(self, machines: Mapping[str, Machine], node_has_thread: bool = False) -> None:
         self.runner = Runner(machines)
@@ -64,19 +87,19 @@ class AsyncRunner:
         self.runner.wake = self.schedule_step
         self.versions = self.runner.versions
         self.loop = asyncio.get_running_loop()
+        self.engine = engine = WeakEngine()
         self.agreement = Agreement(
             self.runner,
             self.loop,
-            lambda data: propose_once(self.engine, data),
-            lambda data: propose_quietly(self.engine, data),
-            self.schedule_step,
+            lambda data: propose_once(engine.get(), data),
+            lambda data: propose_quietly(engine.get(), data),
         )
         self.results: dict[int, asyncio.Future[object]] = {}  # callers, by command number
         self.waiting: dict[asyncio.Future[object], tuple[int, bool]] = {}  # see `wait_settled`
+        self.visitors: dict[asyncio.Future[Any], Callable[[], object]] = {}  # see `in_loop`
         self.refusing = False  # the runner is stuck, and will be for a while
         self.scheduled = False  # a call to `step` is pending
         self.ended = False  # the engine was closed, or its node has stopped
-        self._engine: Callable[[], EngineBase | None] = not_started
         # The cache of `choose_version`, the agreed versions it is based on, and its expiry time.
         self.chosen: dict[tuple[str, Method], tuple[bytes, Method]] = {}
         self.agreed: dict[str, int] = {}
@@ -111,23 +134,24 @@ class AsyncRunner:
 
     def start(self, engine: EngineBase, node: int) -> None:
         """Announce this program's commands and start comparing states, once the node serves."""
-        self._engine = weakref.ref(engine)  # weak, so that a dropped engine stops its node
+        driver = self.driver
+        self.engine.reference = weakref.ref(engine)
         self.node = self.agreement.node = node
-        self.runner.peers = lambda: [each for each in members(self.driver) if each != node]
+        self.runner.peers = lambda: [each for each in members(driver) if each != node]
         self.announcing = asyncio.ensure_future(self.announce())
         self.detector = DivergenceDetector(
             self.runner,
             node,
             self.agreement.report,
             partial(run_in_child, self.loop),
-            is_single_node=lambda: len(members(self.driver)) < 2,
+            is_single_node=lambda: len(members(driver)) < 2,
         )
 
     async def announce(self) -> None:
         announcement = self.versions.announcement()
         while True:
             try:
-                await self.engine._pin(consistency="linearizable")
+                await self.engine.get()._pin(consistency="linearizable")
                 self.agreement.caught_up = True
                 self.schedule_step()
                 await self.wait_settled(get_machine_log(self.driver).count)
@@ -148,7 +172,10 @@ class AsyncRunner:
                 self.runner.save()
             return self.runner.number
 
-        number = await self.in_loop(begin)
+        try:
+            number = await self.in_loop(begin)
+        except Error:  # the node has stopped, which the snapshot reports
+            return
         end = time.monotonic() + STUCK_S
         while get_machine_log(self.driver).state_number < number:
             if (
@@ -170,35 +197,49 @@ class AsyncRunner:
             was_busy = is_busy
             await asyncio.sleep(0.001)
 
-    def close(self) -> None:
-        if self.announcing is not None:
-            self.announcing.cancel()
-        self.end()
-
     def node_ended(self) -> None:
-        """Called in the node's thread when the node stops."""
-        with contextlib.suppress(RuntimeError):
-            self.loop.call_soon_threadsafe(self.end)
+        """Call `end` after the pending step. Called in any thread when the node stops."""
+        try:
+            if not self.ended:
+                self.loop.call_soon_threadsafe(self.end)
+        except RuntimeError:  # the loop is closed
+            self.end()
 
     def end(self) -> None:
-        """Stop running commands, and fail all pending calls."""
+        """Stop running commands, and fail all pending calls. Thread-safe.
+
+        It cannot wait for the machines' loop, which may have stopped.
+        """
         self.ended = True
         self.runner.close()
-        for pending in (self.timer, self.agreement.transfer):
+        self.fail_after_end()
+        if self.loop is asyncio._get_running_loop():
+            self.cancel_tasks()
+        else:
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                self.loop.call_soon_threadsafe(self.cancel_tasks)
+
+    def cancel_tasks(self) -> None:
+        for pending in (self.announcing, self.timer, self.agreement.transfer):
             if pending is not None:
                 pending.cancel()
-        engine = self._engine()
-        self.fail_waiters(
-            outcome_unknown("had no final outcome when the engine was closed"),
-            ClosedError(CLOSED) if engine is None else engine._closed_error(),
-        )
+        self.announcing = self.timer = None
 
-    def fail_waiters(self, command_error: Error, query_error: Exception) -> None:
-        for number in [*self.results]:
-            resolve(self.results.pop(number), command_error.again(), ok=False)
-        for waiter in [*self.waiting]:
-            _, own = self.waiting.pop(waiter)
-            resolve(waiter, command_error.again() if own else query_error, ok=False)
+    def fail_after_end(self) -> None:
+        """Fail the calls that were registered before or after `end`. Thread-safe."""
+        closed_error = self.engine.closed_error
+        self.fail_waiters("had no final outcome when the engine was closed", closed_error)
+        for waiter in self.visitors.copy():
+            if self.visitors.pop(waiter, None) is not None:
+                resolve(waiter, closed_error(), ok=False)
+
+    def fail_waiters(self, reason: str, query_error: Callable[[], Exception]) -> None:
+        """Fail the commands, for which `reason` explains the unknown outcome, and the queries."""
+        for waiter in pop_settled(self.results, sys.maxsize):
+            resolve(waiter, outcome_unknown(reason), ok=False)
+        for waiter, (_, own) in self.waiting.copy().items():
+            if self.waiting.pop(waiter, None) is not None:
+                resolve(waiter, outcome_unknown(reason) if own else query_error(), ok=False)
 
     # ---------------------------------------------------------------------------------- scheduling
     def on_commands(self) -> None:
@@ -215,20 +256,19 @@ class AsyncRunner:
 
     def schedule_step(self) -> None:
         """Schedule `step`, because commands have arrived or a save has finished. Thread-safe."""
-        if not self.scheduled:
+        if self.ended:
+            self.fail_after_end()
+        elif not self.scheduled:
             self.scheduled = True
             try:
                 self.loop.call_soon_threadsafe(self.step)
-            except RuntimeError:  # the loop was closed with its engine
-                return
+            except RuntimeError:  # the loop is closed, so no command will run again
+                self.end()
 
     def step(self) -> None:
         """Run queued commands for one time slice, and wake the callers that are done."""
         self.scheduled = False
-        if self.ended:  # fail calls made since then
-            self.end()
-            return
-        if self.error is not None:  # the node is stopping
+        if self.ended or self.error is not None:  # the node is stopping
             return
         runner = self.runner
         agreement = self.agreement
@@ -253,8 +293,7 @@ class AsyncRunner:
         self.refusing = runner.stuck != 0 and (overdue or agreement.must_wait())
         if self.refusing or overdue:
             self.fail_waiters(
-                outcome_unknown("has no final outcome on this node"),
-                failure("NO_LEADER", what=WAITING),
+                "has no final outcome on this node", partial(failure, "NO_LEADER", what=WAITING)
             )
         if self.timer is None and runner.settled < runner.number:
             self.timer = self.loop.call_later(TICK_S, self.tick)
@@ -272,10 +311,9 @@ class AsyncRunner:
                 outcome_unknown("arrived as part of another node's state, without its result"),
                 ok=False,
             )
-        for waiter, (number, own) in self.waiting.copy().items():  # other threads add entries
+        for waiter, (number, own) in self.waiting.copy().items():
             reached = runner.number if self.agreement.full and not own else runner.settled
-            if number <= reached:
-                del self.waiting[waiter]
+            if number <= reached and self.waiting.pop(waiter, None) is not None:
                 value, ok = runner.cache.get(number) if own else (None, True)
                 resolve(waiter, value, ok)
 
@@ -289,17 +327,6 @@ class AsyncRunner:
         self.step()
 
     # ------------------------------------------------------------------------ commands and queries
-    @property
-    def engine(self) -> EngineBase:
-        engine = self._engine()
-        if engine is None:
-            raise ClosedError(
-                CLOSED
-                if self._engine is not not_started
-                else "the engine is not started; use `async with`"
-            )
-        return engine
-
     def choose_version(self, machine: str, method: Method) -> tuple[bytes, Method]:
         """Return the key and method of the newest version of a command that all members support.
 
@@ -353,14 +380,16 @@ class AsyncRunner:
             bool(idempotency),
         )
         if not idempotency:
-            return await propose(self.engine, self.results, payload)
+            return await propose(self.engine.get(), self.results, payload)
         if in_session and idempotency.endswith(FIRST_ATTEMPT):  # it need not rely on the cache
-            return await propose(self.engine, self.results, payload, timeout, idempotency)
+            return await propose(self.engine.get(), self.results, payload, timeout, idempotency)
         context = CommandContext()
         context.enter(payload)
         self.runner.cache.awaited[context.seed] = {}
         try:
-            number = await propose_once(self.engine, payload, idempotency, timeout, in_session)
+            number = await propose_once(
+                self.engine.get(), payload, idempotency, timeout, in_session
+            )
             return await self.wait_settled(number, own=True)
         finally:
             del self.runner.cache.awaited[context.seed]
@@ -397,31 +426,53 @@ class AsyncRunner:
                 return error, False, seen, resets
             return result, True, seen, resets
 
-        if consistency == "eventual":
-            value, ok, _, _ = await self.in_loop(partial(attempt, 0))
-        else:
-            is_final = False
-            while not is_final:
-                await self.engine._pin(consistency=consistency, timeout=timeout)
-                count = get_machine_log(self.driver).count  # includes all acknowledged commands
-                await self.wait_settled(count)
-                value, ok, seen, resets = await self.in_loop(partial(attempt, count))
-                await self.wait_settled(seen)
-                # After a reset, the state that the query saw may have been discarded.
-                is_final = seen <= runner.settled and resets == runner.resets
-        if not ok:
-            raise value
-        return value
+        try:
+            if consistency == "eventual":
+                value, ok, _, _ = await self.in_loop(partial(attempt, 0))
+            else:
+                is_final = False
+                while not is_final:
+                    await self.engine.get()._pin(consistency=consistency, timeout=timeout)
+                    count = get_machine_log(self.driver).count  # includes all acknowledged commands
+                    await self.wait_settled(count)
+                    value, ok, seen, resets = await self.in_loop(partial(attempt, count))
+                    await self.wait_settled(seen)
+                    # After a reset, the state that the query saw may have been discarded.
+                    is_final = seen <= runner.settled and resets == runner.resets
+            if not ok:
+                raise value
+            return value
+        finally:
+            value = None  # an exception would form a cycle with this frame
 
     async def in_loop(self, function: Callable[[], T]) -> T:
         """Call `function` in the machines' event loop, where no command is in progress."""
-
-        async def call() -> T:
+        if (loop := asyncio.get_running_loop()) is self.loop:
             return function()
+        waiter: asyncio.Future[T] = loop.create_future()
+        self.visitors[waiter] = function
+        try:
+            self.loop.call_soon_threadsafe(self.serve_visitor, waiter)
+        except RuntimeError:  # the loop is closed
+            self.end()
+        if self.ended:
+            self.fail_after_end()
+        try:
+            return await waiter
+        finally:
+            del waiter  # it holds the exception, whose traceback holds this frame
 
-        if asyncio.get_running_loop() is self.loop:
-            return function()
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call(), self.loop))
+    def serve_visitor(self, waiter: asyncio.Future[Any]) -> None:
+        if (function := self.visitors.pop(waiter, None)) is not None:
+            try:
+                resolve(waiter, function(), ok=True)
+            except Exception as error:
+                resolve(waiter, error, ok=False)
+            except BaseException:  # Ctrl-C, which may end the loop
+                resolve(waiter, failure("NO_LEADER", what=WAITING), ok=False)
+                raise
+            finally:
+                del waiter  # the traceback of a failed query holds this frame
 
     async def wait_settled(self, number: int, own: bool = False) -> object:
         """Wait until the outcome of command `number` is final, and return it if it is our `own`.
@@ -433,7 +484,10 @@ class AsyncRunner:
         waiter = asyncio.get_running_loop().create_future()
         self.waiting[waiter] = number, own
         self.schedule_step()
-        return await waiter
+        try:
+            return await waiter
+        finally:
+            del waiter  # it holds the exception, whose traceback holds this frame
 
 
 class AsyncCalls:
@@ -454,7 +508,7 @@ class AsyncCalls:
 
     def _command(self, method: Method) -> Callable[..., Awaitable[object]]:
         runner = self._runner
-        engine = self._runner.engine
+        engine = self._runner.engine.get()
         results = self._runner.results
         machine = self._name
 
@@ -479,10 +533,6 @@ class AsyncCalls:
             return await runner.read(method, machine, decoded, consistency, timeout)
 
         return call
-
-
-def not_started() -> None:
-    """Stand in for the weak reference to the engine until it is started."""
 
 
 def resolve(waiter: asyncio.Future[object], value: Any, ok: bool) -> None:

@@ -137,15 +137,19 @@ def run_query(machine: Machine, method: Method, args: Sequence[object]) -> Any:
         raise
     except BaseException as error:
         pass_interrupt(error)
-        raised: Exception = RequestError(f"the query {method.name} failed with {describe(error)}")
-        if isinstance(error, Exception) and not isinstance(error, ENDS_COROUTINES):
-            with suppress(TypeError, ValueError, AttributeError):  # not all can be subclassed
-                reduced: Any = error.__reduce__()
-                kind, arguments = reduced[:2]
-                both = also_request_error(kind)(*arguments)
-                vars(both).update(vars(error), summary=str(raised))
-                raised = both
-        raise raised from error
+        raise query_error(method, error) from error
+
+
+def query_error(method: Method, error: BaseException) -> Exception:
+    summary = f"the query {method.name} failed with {describe(error)}"
+    if isinstance(error, Exception) and not isinstance(error, ENDS_COROUTINES):
+        with suppress(TypeError, ValueError, AttributeError):  # not all can be subclassed
+            reduced: Any = error.__reduce__()
+            kind, arguments = reduced[:2]
+            both: Exception = also_request_error(kind)(*arguments)
+            vars(both).update(vars(error), summary=summary)
+            return both
+    return RequestError(summary)
 
 
 @cache

@@ -101,7 +101,7 @@ class Runner(MachineSet):
         self.saving = False  # a child process is saving the state
         self.child: fork.Child | None = None
         self.finished_saves: list[SaveResult] = []  # appended to by another thread
-        self.wake: Callable[[], object] = ignore  # called by that thread afterwards
+        self.wake: Callable[[], object] = ignore  # schedules a `run`; thread-safe
         self.on_command: Callable[[bytes], None] | None = None  # called after each command
         self.on_checkpoint: Callable[[], None] | None = None  # see `checkpoint`
 
@@ -132,10 +132,14 @@ class Runner(MachineSet):
         self.machine_log = self.on_command = None
 
     def close(self) -> None:
-        """Stop running commands, and release the machines for use by another runner."""
+        """Stop running commands, and release the machines for another runner. Thread-safe."""
         self.context.stopped = True
         if self.child is not None:
             self.child.end()
+        # These callbacks refer back to the runner, which would keep its log until a collection.
+        self.wake = ignore
+        self.on_checkpoint = None
+        self.ignore_internal_commands()
 
     # ---------------------------------------------------------------------------- running commands
     @property
@@ -273,6 +277,7 @@ class Runner(MachineSet):
             self.on_command(command if ok or refused else b"")
         if number in awaited and b"/" in key:  # internal commands have no version and no result
             self.held.append((number, for_caller(value, ok)))
+        del value  # an exception would form a cycle with this frame
         if self.count(command):
             self.checkpoint()
         if not (ok or refused or skipped) and (state := self.try_dump()) is not None:

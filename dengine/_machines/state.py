@@ -105,13 +105,16 @@ class MachineSet:
         self.cache = ResultCache()
         self.versions = Versions(self.methods)
         self.handlers[ANNOUNCE] = self.versions.record, DECODER.decode
-        # These are handled elsewhere or by some nodes only, and must not count as unknown commands.
-        for key in (STATE, SAMPLES, OUTCOMES, VOTE, CONFIRM, REQUEST, PIECE):
-            self.handlers[key] = ignore, lambda _: ()
+        self.ignore_internal_commands()
         self.quick = True  # whether the state can be saved without forking
         self.save_error = ""  # why the last save failed; empty after a success
         self.next_save_at = 0.0  # monotonic time before which a save is not retried
         self.check_refusals = sys.flags.dev_mode  # verify that refused commands change nothing
+
+    def ignore_internal_commands(self) -> None:
+        """These are handled elsewhere or by some nodes only, and must not count as unknown."""
+        for key in (STATE, SAMPLES, OUTCOMES, VOTE, CONFIRM, REQUEST, PIECE):
+            self.handlers[key] = ignore, lambda _: ()
 
     def add_handlers(self, machine: str, command: Method) -> None:
         """Register each version of a command under its current and former names."""

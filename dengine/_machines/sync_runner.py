@@ -111,12 +111,9 @@ class ThreadRunner:
                 or runner.verdicts.read < number
             ):
                 pass
-            while runner.held:
-                done, outcome = runner.held[0]
-                if done > runner.settled:
-                    break
-                runner.held.popleft()
-                self.results[done] = outcome
+            # No variable holds an outcome, since the traceback of a failed one holds this frame.
+            while runner.held and (done := runner.held[0][0]) <= runner.settled:
+                self.results[done] = runner.held.popleft()[1]
                 self.awaited = range(done + 1, sys.maxsize)
         except BaseException as error:
             runner.invalidate()  # after an interrupt, the next caller resumes the work
@@ -143,13 +140,15 @@ class ThreadRunner:
             self.runner.check_backlog()
         number = propose_sync(store, payload)
         self.run_until(number, store)
-        found = self.results.pop(number, None)
-        if found is None:
+        if number not in self.results:
             raise outcome_unknown("is in the log, but its outcome could not be recorded")
-        value, ok = found
-        if not ok:
+        value, ok = self.results.pop(number)
+        if ok:
+            return value
+        try:
             raise value
-        return value
+        finally:
+            del value  # it would form a cycle with this frame
 
 
 class ThreadCalls:

@@ -193,6 +193,10 @@ class Node:
             if self._wakeup is not None:
                 self.loop.remove_reader(self._wakeup.reader)
             self._release()
+            # These refer back to the node, which would keep its data until a collection.
+            self._dialling.clear()
+            self._servers.clear()
+            self._reloading = None
         await logs.delivered()
 
     def abandon(self) -> None:

@@ -25,6 +25,7 @@ async def connect(host: str, port: int) -> socket.socket:
     """
     remaining = await addresses_of(host)
     attempts: set[asyncio.Task[socket.socket]] = set()
+    ended: set[asyncio.Task[socket.socket]] = set()
     errors: list[BaseException] = []
     try:
         while remaining or attempts:
@@ -37,13 +38,15 @@ async def connect(host: str, port: int) -> socket.socket:
             attempts |= set(good[1:])
             if good:
                 return good[0].result()
-            errors += [error for task in ended if (error := task.exception())]
+            errors += filter(None, [task.exception() for task in ended])
+        # Prefer "connection refused" (the node is down) to an error about ::1 without IPv6.
+        raise next((e for e in errors if isinstance(e, ConnectionRefusedError)), errors[-1])
     finally:
+        errors.clear()  # these two would form a cycle with the exception's traceback
+        ended.clear()
         for task in attempts:
             task.cancel()
             task.add_done_callback(_close)
-    # Prefer "connection refused" (the node is down) to an error about ::1 on a host without IPv6.
-    raise next((e for e in errors if isinstance(e, ConnectionRefusedError)), errors[-1])
 
 
 async def _connect(address: str, port: int) -> socket.socket:

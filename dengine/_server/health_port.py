@@ -56,6 +56,7 @@ class HealthPort:
             config.cluster.name,
         )
         self.node = node
+        self.admission = admission
         self.listener: Listener | asyncio.Server | None = None
         self.timer: asyncio.TimerHandle | None = None
 
@@ -66,7 +67,7 @@ class HealthPort:
             if not PORTABLE:  # or a status page stream to a dead machine lingers for 15 minutes
                 port.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, STALLED_MS)
         self.listener = await listen(port, self.health, self.node.identity, backlog=BACKLOG)
-        self.node.failed.add_done_callback(lambda _: self.close())
+        self.node.failed.add_done_callback(self.on_failure)
         self.sample()
 
     def sample(self) -> None:
@@ -85,6 +86,17 @@ class HealthPort:
         if self.listener is not None:
             self.listener.close()
         self.health.close()
+
+    def on_failure(self, _: object) -> None:
+        self.close()
+
+    def discard(self) -> None:
+        """Break the reference cycles of a closed port, which would keep the node's data."""
+        self.node.failed.remove_done_callback(self.on_failure)
+        self.health.metrics.registry.unregister(self.health.metrics)
+        del self.health.server, self.health.page
+        if self.admission is not None:
+            del self.admission.guard
 
     def detach(self) -> None:
         """Release the sockets without using the event loop: after a fork, or if it is blocked."""

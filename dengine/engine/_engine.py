@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import contextlib
 import logging
 import os
@@ -243,7 +244,7 @@ class Engine(EngineBase, BaseEngine):
         finally:
             self._disable()
             if self._runner is not None:
-                self._runner.close()
+                self._runner.end()
             await self._engine_thread.close()
 
     def __repr__(self) -> str:
@@ -263,6 +264,8 @@ class Engine(EngineBase, BaseEngine):
             thread.forget()
             if self._runner is not None:
                 self._runner.runner.close()
+                if not thread.forked:
+                    self._runner.node_ended()
 
     @property
     def _node(self) -> Node | None:
@@ -365,10 +368,7 @@ class Engine(EngineBase, BaseEngine):
 
     async def _in_node(self, work: Coroutine[None, None, T]) -> T:
         """Run a coroutine in the node's event loop and return its result."""
-        if self._node is None or not self.is_open:
-            work.close()
-            raise self._closed_error()
-        done = asyncio.run_coroutine_threadsafe(work, self._node.loop)
+        done = self._submit(work)
         try:
             return await asyncio.wrap_future(done)
         except asyncio.CancelledError:
@@ -379,6 +379,17 @@ class Engine(EngineBase, BaseEngine):
                 "the engine was closed while the request was in flight, so "
                 "it may still be applied; check on another node"
             ) from None
+        finally:
+            del done  # it holds the exception, whose traceback holds this frame
+
+    def _submit(self, work: Coroutine[None, None, T]) -> concurrent.futures.Future[T]:
+        """Schedule a coroutine while the node's loop is still certain to start it."""
+        if self.is_open:  # first, as a fork may have left the lock held
+            with self._engine_thread.submitting:
+                if self._node is not None and self.is_open:
+                    return asyncio.run_coroutine_threadsafe(work, self._node.loop)
+        work.close()
+        raise self._closed_error()
 
     async def members(self) -> list[dict[str, object]]:
         """Return the members in id order, each with its address, role and connection state.

@@ -69,6 +69,8 @@ class EngineThread:
         self.node: Node | None = None
         self.closed = False  # a stop was requested, or the process forked
         self.forked = False
+        # Held while a caller checks that the node serves and hands work to its loop.
+        self.submitting = threading.Lock()
         self._started = False
         self._config = config
         self._from_directory = from_directory
@@ -141,10 +143,14 @@ class EngineThread:
                         if not node.failed.done():
                             await node.resign()
                     finally:  # also when the loop cancels this task
-                        self._on_ended()
+                        with self.submitting:
+                            self._on_ended()
                         if self._health_server is not None:
                             self._health_server.close()
                         await node.close()
+                        if (health_server := self._health_server) is not None:
+                            self._health_server = None
+                            health_server.discard()
         except asyncio.CancelledError:  # the loop is shutting down
             _resolve(self._ready, ClosedError(CLOSED))
             raise
@@ -164,7 +170,8 @@ class EngineThread:
         if node.failed.done():  # replaying its log failed
             node.failed.result()
         node.on_role.append(self._changed)
-        node.failed.add_done_callback(lambda _: self._on_ended())
+        on_ended = self._on_ended  # without `self`, which would form a cycle with the node
+        node.failed.add_done_callback(lambda _: on_ended())
         self._opened(node)
         if self._health_port is not None and port is not None:
             from dengine._server.health_port import HealthPort  # most engines have no health port

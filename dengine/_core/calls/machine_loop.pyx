@@ -111,11 +111,12 @@ def release(held, uint64_t settled, results, loop, deliver) -> None:
 def pop_settled(dict results not None, uint64_t settled) -> list:
     """Remove and return the waiters of the commands up to `settled`.
 
-    The node's thread adds to `results`. Unlike Python code, this holds the GIL while it iterates.
+    Other threads add and remove waiters. Unlike Python code, this holds the GIL throughout.
     """
     cdef list waiters = []
     while results:
-        number = next(iter(results))
+        for number in results:                  # unlike iter(), this cannot start a collection
+            break
         if <uint64_t>number > settled:
             break
         waiters.append(results.pop(number))

@@ -6,6 +6,7 @@ from dengine._core.calls.future cimport pending_future
 from dengine._core.store.command cimport text
 
 import threading
+from contextlib import suppress
 
 from dengine._model.interrupts import watch_timeout
 from dengine.errors import RequestError, UnavailableError
@@ -134,13 +135,13 @@ cdef class TaskWatcher(Watcher):
         return self.registry is None
 
     def close(self):
-        cdef list waiters = self.waiters
         cdef Mailbox box
         self.end()
-        self.waiters = []
-        for box, future in waiters:
+        while self.waiters:
+            box, future = self.waiters.pop(0)
             box.add(future, None)
-            box.loop.call_soon_threadsafe(box.deliver)
+            with suppress(RuntimeError):            # that loop is closed
+                box.loop.call_soon_threadsafe(box.deliver)
 
     def is_pending(self):
         self.engine.check()
@@ -169,11 +170,12 @@ cdef class TaskWatcher(Watcher):
         waiter = (box, pending_future(box.loop_state))
         if self.engine.driver.on_results is None:
             self.engine.driver.on_results = self.engine.mailboxes.flush
-        self.waiters.append(waiter)                 # first, as another thread may run a step
-        if self.registry is not None and self.wait():
-            return waiter[1]
-        self.waiters.remove(waiter)
-        return None
+        # Other threads may have run so far, and none does from here on.
+        self.engine.check()
+        if self.registry is None or not self.wait():
+            return None
+        self.waiters.append(waiter)
+        return waiter[1]
 
     def remove_waiter(self, future):
         self.waiters = [waiter for waiter in self.waiters if waiter[1] is not future]
@@ -181,9 +183,8 @@ cdef class TaskWatcher(Watcher):
             self.stop_waiting()
 
     cdef int wake(self) except -1:
-        cdef list waiters = self.waiters
         cdef Mailbox box
-        self.waiters = []
-        for box, future in waiters:
+        while self.waiters:
+            box, future = self.waiters.pop(0)
             box.add(future, None)
         return 0

@@ -121,7 +121,10 @@ def close(Driver driver not None):
         core.meta.close()
         driver.loop = None
         driver.run()                            # completes the remaining waiters
-        driver.snapshots.on_snapshot = core.transfer.has_space = None   # break reference cycles
+        # Each of these refers back to the driver, which would keep the data until a collection.
+        driver.on_role = driver.on_results = driver.on_commands = driver.mailboxes = None
+        driver.membership.on_members = driver.snapshots.on_snapshot = None
+        core.transfer.has_space = None
 
 
 cdef int flush_log(Driver driver) except -1:

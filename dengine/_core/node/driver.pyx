@@ -78,7 +78,8 @@ cdef class Driver:
                 self.loop.call_soon_threadsafe(self.wake)
         except RuntimeError:                    # the loop is closed; let the next call raise too
             self.scheduled = False
-            raise
+            if self.loop is not None:           # unless the node has closed and ended its calls
+                raise
         return 0
 
     cpdef int snapshot_ended(self, Work work) except -1:
