@@ -59,19 +59,24 @@ class Deadline(NamedTuple):
     expires: float = 0.0
     wall_expires: float = 0.0  # the monotonic clock stops while a laptop sleeps
 
+    def has_expired(self, now: float, wall: float) -> bool:
+        return now >= self.expires or wall >= self.wall_expires
+
 
 class Deadlines:
-    """The current deadline of one client."""
+    """The current deadline of one client.
+
+    Other threads may replace it at any time, so a write uses the one that it checked or fetched.
+    """
 
     def __init__(self, network: Network, latency: Latency) -> None:
         self.latency = latency
         self.network = network
         self.current = Deadline()
 
-    def is_due(self, now: float) -> bool:
-        """Return whether the next write must fetch a deadline."""
-        current = self.current
-        return now >= current.refresh_at or self.network.wall_time() >= current.wall_expires
+    def is_due(self, deadline: Deadline, now: float) -> bool:
+        """Return whether a write must fetch another deadline."""
+        return now >= deadline.refresh_at or self.network.wall_time() >= deadline.wall_expires
 
     def write(
         self,
@@ -85,18 +90,18 @@ class Deadlines:
         now = self.network.now()
         try:
             if request.deadline is None:
-                if self.is_due(now):
-                    timeout -= yield from self.fetch(endpoints, timeout)
+                if self.is_due(deadline := self.current, now):
+                    deadline, timeout = yield from self.fetch(endpoints, timeout)
                     now = self.network.now()
-                request.deadline = self.current.header
+                request.deadline = deadline.header
             try:
                 yield from send_write(endpoints, request, timeout, results)
                 return
             except DeadlinePassed:
                 self.current = Deadline()
             timeout -= self.network.now() - now
-            timeout -= yield from self.fetch(endpoints, timeout)
-            request.deadline = self.current.header
+            deadline, timeout = yield from self.fetch(endpoints, timeout)
+            request.deadline = deadline.header
             request.may_renew = False
             yield from send_write(endpoints, request, timeout, results)
         except UnavailableError as error:
@@ -104,8 +109,8 @@ class Deadlines:
                 self.current = Deadline()
             raise
 
-    def fetch(self, endpoints: Sequence[Endpoint], timeout: float) -> Steps[float]:
-        """Try to replace the current deadline. Return the seconds of `timeout` that this has used.
+    def fetch(self, endpoints: Sequence[Endpoint], timeout: float) -> Steps[tuple[Deadline, float]]:
+        """Try to replace the current deadline. Return the one to use, and the rest of `timeout`.
 
         It moves on from a silent address, or the write would go to a frozen proxy without one.
         """
@@ -114,9 +119,9 @@ class Deadlines:
         seconds = max(share, FETCH_LATENCIES * self.latency.seconds)
         old = self.current
         if seconds > timeout / 2:  # leave it to a write that has more time
-            if started >= old.expires or wall >= old.wall_expires:
-                self.current = Deadline()
-            return 0.0
+            if old.has_expired(started, wall):
+                self.current = old = Deadline()
+            return old, timeout
         self.current = old._replace(refresh_at=min(started + PAUSE_S, old.expires))
         offers: list[Offer | None] = []
         with suppress(Error):  # the write will report it
@@ -125,8 +130,8 @@ class Deadlines:
         if offers and (offer := offers[0]):
             header, reuse_s = offer
             refresh_at = started + reuse_s * REFRESH_SHARE
-            self.current = Deadline(header, refresh_at, started + reuse_s, wall + reuse_s)
-        elif now >= self.current.expires or wall >= self.current.wall_expires:
+            new = self.current = Deadline(header, refresh_at, started + reuse_s, wall + reuse_s)
+        elif (new := self.current).has_expired(now, wall):
             wall = self.network.wall_time()
-            self.current = Deadline("", now + PAUSE_S, now + PAUSE_S, wall + PAUSE_S)
-        return min(now - started, seconds)  # more: the event loop was blocked
+            new = self.current = Deadline("", now + PAUSE_S, now + PAUSE_S, wall + PAUSE_S)
+        return new, timeout - min(now - started, seconds)  # more: the event loop was blocked

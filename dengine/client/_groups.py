@@ -172,9 +172,10 @@ class PutGroups(Groups[Pair, int | Retry]):
     async def request(
         self, calls: list[Pair], results: list[int | Retry | Alone], attempt: Attempt
     ) -> None:
-        if self.deadlines.is_due(now := self.deadlines.network.now()):  # a single put fetches one
+        current, now = self.deadlines.current, self.deadlines.network.now()
+        if self.deadlines.is_due(current, now):  # a single put fetches one
             return
-        prefix, deadline = os.urandom(16).hex(), self.deadlines.current.header
+        prefix, deadline = os.urandom(16).hex(), current.header
         lost = [Retry(f"{prefix}{index}", deadline, now) for index in range(len(calls))]
         request = puts.request(calls, lost)
         results[:] = lost

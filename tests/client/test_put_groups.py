@@ -58,7 +58,7 @@ async def busy_writer(*ports, **options):
     async with Recording([f"127.0.0.1:{port}" for port in ports], **options) as client:
         for _ in range(2):
             assert kinds(await write(client)) == {int}
-        client._deadlines.is_due = lambda _: False
+        client._deadlines.is_due = lambda *_: False
         client.groups()
         yield client
 
