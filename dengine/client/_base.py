@@ -171,8 +171,12 @@ class BaseClientWatch(ABC):
         while not self._state.has_started() or (event := self._state.next()) is None:
             if self._state.closed:
                 return None
-            if not await self._listen(end - monotonic()):
-                raise watch_timeout()
+            try:
+                if not await self._listen(end - monotonic()):
+                    raise watch_timeout()
+            except errors.UnavailableError:
+                if not self._state.closed:
+                    raise
         return event
 
 

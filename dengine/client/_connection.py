@@ -353,9 +353,9 @@ class ResponseStream:
 
     def wake(self) -> None:
         """Shut the socket down to wake another thread that is waiting on it."""
-        if self.connection is not None:
+        if (connection := self.connection) is not None:
             with ignoring(OSError):  # it is no longer connected
-                self.connection.sock.shutdown(socket.SHUT_RDWR)
+                connection.sock.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         if self.connection is not None:

@@ -264,7 +264,7 @@ class Items(RangeIterator[T]):
         return member in self._members
 
     def _wait(self) -> None:
-        if not is_readable(self._rows.fileno(), self._timeout):
+        if (fd := self._rows.fileno()) >= 0 and not is_readable(fd, self._timeout):
             raise self._rows.fail(f"no response for {self._timeout:g} s")
 
     def close(self) -> None:

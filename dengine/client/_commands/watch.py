@@ -172,7 +172,8 @@ class WatchState:
         if self.stream is not None:
             stream, self.stream = self.stream, None
             stream.close()
-            stream.address.mark_failed()
+            if not self.closed:
+                stream.address.mark_failed()
             self.next_at = monotonic() + self._backoff
             self._backoff = min(max(2 * self._backoff, FIRST_BACKOFF_S), MAX_BACKOFF_S)
 
