@@ -82,8 +82,10 @@ def connect_async(url: Url) -> Engine | AsyncClient:
 
         return AsyncClient(endpoints, **options)
     require_core(f"a local store ({directory})")
+    from dengine.config import single  # before its modules; see `parse`
+
+    # isort: split
     from dengine._shared.attachment import attachment_for
-    from dengine.config import single
     from dengine.config._schema import STRATEGY
     from dengine.engine import Engine
     from dengine.engine._shared import DirectoryEngine
@@ -122,9 +124,11 @@ def parse(url: Url) -> Target:
         raise ConfigError(f"unknown URL scheme {scheme!r}; {FORMS}")
     if not rest.startswith("//") or not all(map(str.strip, rest[2:].split(","))):
         raise ConfigError(f"the URL lacks a host; {FORMS}")
-    from dengine.client._urls import split_endpoints  # lazy, as a local store needs no client
+    # Lazy, as a local store needs no client. Importing a module before its package, which imports
+    # that module too, can deadlock with another thread's import.
+    from dengine.client import _urls
 
-    endpoints = split_endpoints(f"{scheme}://{rest[2:].lstrip()}")
+    endpoints = _urls.split_endpoints(f"{scheme}://{rest[2:].lstrip()}")
     return Target("", endpoints, options_in(query, CLIENT_OPTIONS))
 
 
