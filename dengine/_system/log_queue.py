@@ -10,6 +10,7 @@ import os
 import threading
 import weakref
 from collections import deque
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Generic, TypeVar
 
@@ -126,14 +127,15 @@ class LogQueue(Generic[T]):
 
     def before_fork(self) -> None:
         """Wait for the current delivery, since its locks would never be released in the child."""
-        self._held = self._delivering.acquire(timeout=FORK_S)
+        self._delivering.acquire(timeout=FORK_S)
 
     def after_fork(self, *, child: bool) -> None:
         """Discard the parent's lines in the child, and resume delivery in the parent."""
         if child:
             self._reset()
-        elif self._held:
-            self._delivering.release()
+        else:
+            with suppress(RuntimeError):  # this thread's wait timed out
+                self._delivering.release()
 
 
 def _before_fork() -> None:
