@@ -14,6 +14,7 @@ import time
 import zlib
 from collections import Counter
 from pathlib import Path
+from threading import get_ident
 from types import FrameType
 from typing import Any
 
@@ -23,8 +24,8 @@ from tests.support.interrupts import runs_handlers
 PACKAGE = str(Path(dengine.__file__).parent)
 SHORT_S = 0.0001, 0.0001, 0.001, 0.003
 LONG_S = 0.15  # longer than a Store's tick, and than closing an engine
-LONG_SHARE = 40  # one in this many places gets long pauses
-MAX_LONG = 15  # in one process, so that together they stay well below every timeout
+LONG_SHARE = 25  # one in this many places gets long pauses
+MAX_LONG = 15  # at those places, so that together they stay well below every timeout
 ATOMIC = {"len", "isinstance", "list.append"}  # once specialized, these calls never switch
 
 
@@ -46,6 +47,8 @@ class Pauses:
         self.random = random.Random(seed)
         self.visits: Counter[object] = Counter()
         self.long_pauses = 0
+        self.is_on = True
+        self.countdowns: dict[int, int] = {}  # by thread: the places before its next long pause
 
     def at_switches(self) -> None:
         """Pause in this thread, and in those that start later."""
@@ -59,7 +62,13 @@ class Pauses:
         gc.set_threshold(1, 10, 1 << 30)
         gc.callbacks.append(self.on_collection)
 
+    def stall_soon(self, threads: list[threading.Thread]) -> None:
+        """Give each thread a long pause at one of its next places, so that a close overtakes it."""
+        self.countdowns = {each.ident: self.random.randrange(1, 10) for each in threads}
+
     def on_event(self, frame: FrameType, event: str, function: Any) -> None:
+        if not self.is_on:
+            return
         if frame.f_code.co_filename.startswith(self.only):
             if may_switch(frame, event, function):
                 self.pause(frame)
@@ -71,7 +80,12 @@ class Pauses:
 
     def on_collection(self, phase: str, _: object) -> None:
         frame = sys._getframe().f_back
-        if phase == "stop" and frame is not None and frame.f_code.co_filename != __file__:
+        if (
+            self.is_on
+            and phase == "stop"
+            and frame is not None
+            and frame.f_code.co_filename != __file__
+        ):
             self.pause(frame)
 
     def pause(self, frame: FrameType, event: str = "") -> None:
@@ -79,7 +93,10 @@ class Pauses:
         self.visits[place] += 1
         count = self.visits[place]
         is_chosen = zlib.crc32(f"{self.seed}{place}".encode()) % LONG_SHARE == 0
-        if is_chosen and count.bit_count() == 1 and self.long_pauses < MAX_LONG:
+        left = self.countdowns[get_ident()] = self.countdowns.get(get_ident(), 0) - 1
+        if left == 0:
+            time.sleep(LONG_S)
+        elif is_chosen and count in (1, 4, 16) and self.long_pauses < MAX_LONG:
             self.long_pauses += 1
             time.sleep(LONG_S)
         elif self.random.random() * math.sqrt(count) < 0.5:
