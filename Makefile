@@ -53,7 +53,7 @@ unexport PYTHONDONTWRITEBYTECODE
         test-long test-all test-portable test-lowest cross arm sim mutants chaos torture life spec \
         sanitize guard fuzz histories released lint bench bench-quick bench-peers wheel pure-wheel \
         wheels image guest docs generate site release clean bench-baseline bench-compare test-python \
-        soak help-all measurable start-shop
+        soak help-all measurable start-shop threads
 
 # A target's `##` comment is its help text, and `##@` starts a group.
 COMMON := start-cluster start-node1 start-nginx start-shop clean test test-all install lint bench wheel
@@ -167,6 +167,10 @@ life: $(BUILT_TESTS) $(INSTALLED) ## test failover, sick nodes, membership chang
 
 soak: $(BUILT_TESTS) $(INSTALLED) ## check that memory, disk and descriptors level off, in an hour: MINUTES=
 	$(RUN) -m tests.life.soak $(if $(MINUTES),--minutes $(MINUTES))
+
+threads: $(BUILT_TESTS) $(INSTALLED) ## run threaded programs with pauses at switches: SEEDS= FROM= MINUTES= ONLY=
+	$(RUN) -m tests.threads $(if $(SEEDS),--seeds $(SEEDS)) $(if $(FROM),--from $(FROM)) \
+		$(if $(MINUTES),--minutes $(MINUTES)) $(if $(ONLY),--only "$(ONLY)")
 
 sim: $(BUILT_TESTS) $(INSTALLED) ## run the cluster simulator: SEEDS= FROM= WORKERS= MINUTES= SEED= TRACE=1
 	$(RUN) -m tests.sim $(if $(SEEDS),--seeds $(SEEDS)) $(if $(FROM),--from $(FROM)) \

@@ -282,6 +282,8 @@ REAL_TIME = (
     "http/paused",
     "shared/campaign",
     "shared/readers",
+    "threads/switches",
+    "threads/programs",
     "released/uses",
 )
 MAY_SLEEP = {
