@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -31,7 +32,9 @@ class ErrorResponse(NamedTuple):
 
     spec: OutcomeSpec
     reason: str  # short description, for the list of failed attempts
-    error: errors.Error  # raised if this response is final
+    # Makes the error to raise if this response is final. The error itself would form a cycle with
+    # the frames in its traceback.
+    error: Callable[[], errors.Error]
     code: str  # of the problem, or "" if it is not from a node
 
 
@@ -46,7 +49,7 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
     detail = str(explanation or describe(response))
     code = str(problem.get("code", ""))
     if code == "no_json":  # from a state machine; every node would agree
-        return ErrorResponse(OUTCOMES["REFUSED"], detail, errors.RequestError(detail), code)
+        return ErrorResponse(OUTCOMES["REFUSED"], detail, lambda: errors.RequestError(detail), code)
     known = row_of(code, detail)
     row = known or by_status(response.status)
     reason = "" if known is None else what_happened(known, detail)
@@ -61,9 +64,13 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
     if write and row.is_transient and b"Idempotency-Key" in response.headers:
         row = OUTCOMES["OUTCOME_UNKNOWN"]  # a proxy may have tried another node first
     revision = problem.get("revision")
-    error = error_of(row, detail, revision if isinstance(revision, int) else 0)
-    if not explanation and response.status < 500 and response.status not in (413, 414):
-        error.outcome = NOT_FROM_NODE
+
+    def error() -> errors.Error:
+        made = error_of(row, detail, revision if isinstance(revision, int) else 0)
+        if not explanation and response.status < 500 and response.status not in (413, 414):
+            made.outcome = NOT_FROM_NODE
+        return made
+
     return ErrorResponse(row, reason or detail, error, code)
 
 

@@ -133,7 +133,9 @@ def send(
     finally:
         if first is not None:
             first.abort()
-    results.append((yield from loop.steps(error)))
+    steps = loop.steps(error)
+    del error  # its traceback has this frame
+    results.append((yield from steps))
 
 
 class RetryLoop(Generic[T]):
@@ -402,7 +404,8 @@ class RetryLoop(Generic[T]):
     def on_error(self, connection: Connection[Address], error: TransportError) -> Response | None:
         self.in_flight.pop(connection.fd).abort()
         if isinstance(error, WrongPort):
-            self.reject(errors.RequestError(f"{connection.address.url} is {error}: {HTTP_PORT}"))
+            message = f"{connection.address.url} is {error}: {HTTP_PORT}"
+            self.reject(lambda: errors.RequestError(message))
             return None
         if isinstance(error, NoTls):
             self.targets.start_round(without=[each.address for each in self.in_flight.values()])
@@ -445,7 +448,7 @@ class RetryLoop(Generic[T]):
         """Raise the error that a node reported after `seconds`, keep it, or schedule a retry."""
         if problem.spec.action is Action.RAISE:
             address.mark_healthy()
-            raise problem.error
+            raise problem.error()
         if problem.spec.action is Action.GIVE_UP:
             self.reject(problem.error)
             return
@@ -455,10 +458,10 @@ class RetryLoop(Generic[T]):
             raise DeadlinePassed
         self.record_failure(address, Reason(problem.reason, problem.code), retry_after(response))
 
-    def reject(self, error: errors.Error) -> None:
+    def reject(self, error: Callable[[], errors.Error]) -> None:
         """Raise a node's rejection, or keep it for later if another attempt may still succeed."""
         if not (self.failures.unknown or self.in_flight):
-            raise error
+            raise error()
         self.failures.record_rejection(error)
 
     def failure(self) -> errors.Error:
@@ -593,7 +596,8 @@ class Failures:
         self.is_write = is_write
         self.reasons: dict[Target, Reason] = {}
         self.unknown = False  # an attempt may have been applied
-        self.rejection: errors.Error | None = None  # final, unless another attempt succeeds
+        # Makes an error that is final, unless another attempt succeeds.
+        self.rejection: Callable[[], errors.Error] | None = None
         self.rejection_s = 0.0  # the longest that a node took to reject the request
         # Reported if no node accepts the request. A response may replace it with a specific one.
         self.outcome = OUTCOMES["PROPOSED_NOTHING" if is_write else "NO_LEADER"]
@@ -618,13 +622,13 @@ class Failures:
         if spec.data is Data.UNCHANGED and not is_generic(spec):
             self.outcome = spec
 
-    def record_rejection(self, error: errors.Error) -> None:
+    def record_rejection(self, error: Callable[[], errors.Error]) -> None:
         self.rejection = error
 
     def error(self, timeout: float, attempts: int) -> errors.Error:
         """Return the error for a request that has ended after sending `attempts` attempts."""
         if self.rejection and not self.unknown:
-            return self.rejection
+            return self.rejection()
         outcome = OUTCOMES["OUTCOME_UNKNOWN"] if self.unknown else self.outcome
         advice = outcome.python_advice or outcome.advice
         if self.reasons and attempts == 0:
