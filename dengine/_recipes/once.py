@@ -143,7 +143,10 @@ async def exclusively(
                 task = asyncio.create_task(run(lock))
                 stack.callback(task.cancel)
                 await asyncio.wait([task])
-        return await task
+        try:
+            return await task
+        finally:
+            del task  # its exception refers to this frame
 
 
 class Hold:

@@ -123,11 +123,14 @@ async def run_async(
                 record.error = error
             record.is_closed = True
             del reader  # ends its pin, so that the commit need not copy what it changes
-            if not record.must_repeat() and (
-                (txn := record.txn(one_revision)) is None or await commit(*txn)
-            ):
-                result: T = record.finish()
-                return result
+            try:
+                if not record.must_repeat() and (
+                    (txn := record.txn(one_revision)) is None or await commit(*txn)
+                ):
+                    result: T = record.finish()
+                    return result
+            finally:
+                record.error = None  # its traceback refers to the record
             if key_lock := retries.on_conflict(record, asyncio.Lock, asyncio.get_running_loop()):
                 held = AsyncExitStack()
                 await held.enter_async_context(key_lock.lock)

@@ -127,11 +127,14 @@ def run(
                 record.error = error
             record.is_closed = True
             del reader  # ends its pin, so that the commit need not copy what it changes
-            if not record.must_repeat() and (
-                (txn := record.txn(one_revision)) is None or commit(*txn)
-            ):
-                result: T = record.finish()
-                return result
+            try:
+                if not record.must_repeat() and (
+                    (txn := record.txn(one_revision)) is None or commit(*txn)
+                ):
+                    result: T = record.finish()
+                    return result
+            finally:
+                record.error = None  # its traceback refers to the record
             if key_lock := retries.on_conflict(record, threading.Lock, None):
                 held = ExitStack()
                 held.enter_context(key_lock.lock)
