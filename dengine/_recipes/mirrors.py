@@ -20,6 +20,7 @@ from dengine import errors
 from dengine._model.types import Change, Event, public
 from dengine._recipes.interfaces import AsyncWatch, Watch
 from dengine._recipes.sets import TextSet
+from dengine._recipes.tasks import release_cancellation
 from dengine._system.threads import start_thread
 
 if TYPE_CHECKING:
@@ -395,6 +396,7 @@ class AsyncMirror(BaseMirror):
         self._begin(await self._read())
         self._first_watch = self._watch(self.revision)
         self._task = create_task(self._follow(self._first_watch))
+        self._task.add_done_callback(release_cancellation)
         return self
 
     async def __aexit__(self, *_: object) -> None:
