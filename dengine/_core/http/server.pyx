@@ -251,7 +251,7 @@ cdef class ResponseWriter:
 
     cdef int stop(self) except -1:
         """Ask an endless response to finish because the server is stopping."""
-        if self.endless and not self.stopping:
+        if self.endless and not self.stopping and self.task is not None:
             self.stopping = True
             self.task.cancel()
         return 0
@@ -262,6 +262,7 @@ cdef class ResponseWriter:
         if self.task is not None:
             self.stopping = False
             self.task.cancel()
+            self.task = None                    # its CancelledError will refer to this writer
         return 0
 
 

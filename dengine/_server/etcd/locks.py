@@ -94,6 +94,9 @@ class Locks:
                     commit.add_done_callback(partial(self.leave, prefix, key, joined is not None))
                 elif remove and self.engine.is_open:
                     self.engine.delete(key).add_done_callback(lambda done: done.exception())
+                if not commit.done():
+                    commit.add_done_callback(lambda done: done.cancelled() or done.exception())
+                del commit  # its exception refers to this frame
 
     def leave(
         self, prefix: bytes, key: bytes, has_waited: bool, commit: asyncio.Future[writes.TxnResult]

@@ -99,7 +99,8 @@ class Calls:
                 Call(id, CONSISTENCIES[policy], timeout, session), *args
             )
         except Exception as error:
-            result = error
+            self.connection.respond(id, error)
+            return
         if asyncio.iscoroutine(result) or asyncio.isfuture(result):
             task = asyncio.ensure_future(result)
             self.tasks.add(task)
@@ -120,6 +121,7 @@ class Calls:
 
     def close(self) -> None:
         self.on_close()
+        self.on_close = self.on_resume = lambda: None  # a stream refers to this object
         for task in self.tasks:
             task.cancel()
         self.server.transports.discard(self.transport)
