@@ -5,17 +5,25 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS
 from dengine._recipes.blocking import resolve
 from dengine._recipes.interfaces import AsyncRangeIterator
+from dengine.errors import Error
 
 if TYPE_CHECKING:
     from dengine._local.interfaces import AsyncRangeScan, AsyncReadablePin
     from dengine._local.ranges import Range
 
 T = TypeVar("T")
+
+
+def settle(settled: asyncio.Event, pinned: asyncio.Future[AsyncReadablePin]) -> None:
+    if not pinned.cancelled():
+        pinned.exception()  # or asyncio logs it, if the range is never read
+    settled.set()
 
 
 class EngineRangeIterator(AsyncRangeIterator[T]):
@@ -28,7 +36,14 @@ class EngineRangeIterator(AsyncRangeIterator[T]):
         pinned: Awaitable[AsyncReadablePin] | None,
         rows: Iterable[T] = (),
     ) -> None:
-        self._pinned = pinned  # None once it has been awaited, or if `rows` is the whole range
+        # None once it has been awaited, or if `rows` is the whole range.
+        self._pinned = None if pinned is None else asyncio.ensure_future(pinned)
+        if self._pinned is not None:
+            self._settled = asyncio.Event()  # waiting for the future itself could cancel it
+            if self._pinned.done():
+                settle(self._settled, self._pinned)
+            else:
+                self._pinned.add_done_callback(partial(settle, self._settled))
         self._range = of
         self._part = part
         self._scan: AsyncRangeScan | None = None
@@ -58,8 +73,11 @@ class EngineRangeIterator(AsyncRangeIterator[T]):
 
     async def _fill(self) -> bool:
         """Buffer the next page, and return whether it had any items."""
-        if self._pinned is not None:
-            pin = await asyncio.shield(self._pinned)  # it outlives a cancelled wait
+        if (pinned := self._pinned) is not None:
+            await self._settled.wait()
+            if isinstance(error := pinned.exception(), Error):
+                raise error.again()  # the original would form a cycle with this frame
+            pin = pinned.result()
             if self._pinned is not None:  # another task may have started or closed it meanwhile
                 self._scan = self._range.scan(pin, self._part)
             self._pinned = None

@@ -79,4 +79,7 @@ class BaseEngine(AsyncCoreBackend, AsyncDatabase):
 
 async def read_pinned(read: Callable[[P], T | Awaitable[T]], pinned: Awaitable[P]) -> T:
     """Wait for the pin, then read from it."""
-    return await resolve(read(await pinned))
+    try:
+        return await resolve(read(await pinned))
+    finally:
+        del pinned  # a failed future refers to this frame
