@@ -1,0 +1,110 @@
+"""A closed object frees its data, threads and descriptors without the cycle collector."""
+
+import asyncio
+import contextlib
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from dengine import Engine, errors
+from dengine._security.ca import CertSpec, write_certificates
+from tests.leaks import calls, census
+from tests.leaks.calls import OPEN
+from tests.leaks.census import Probe, alone
+from tests.leaks.repeat import Caller, check
+from tests.support.cluster import Cluster, free_ports, request
+from tests.support.engines import three, until
+from tests.support.leaks import new_threads
+
+DATA = {"KV", "MachineLog", "Probe"}
+
+
+async def use(db: Any, has_machine: bool = True) -> None:
+    for call in calls.watch, calls.mirror, calls.lock:
+        await call(db, 0)
+    if has_machine:
+        await calls.done(db.machine("probe", Probe).note("text"))
+        with contextlib.suppress(errors.Error):
+            await calls.done(db.machine("probe", Probe).refuse("text"))
+
+
+async def one_engine(root: Path, **options: Any) -> None:
+    async with Engine.open(root, **options) as engine:
+        await use(engine, "machines" in options)
+        if port := options.get("health_port"):
+            for path in "/", "/metrics", "/health", "/unknown":
+                assert (await asyncio.to_thread(request, port, "GET", path)).status
+
+
+async def three_engines(root: Path) -> None:
+    async with three(root, machines=lambda: {"probe": Probe()}) as engines:
+        for engine in engines:
+            await use(engine)
+
+
+async def three_secure_engines(root: Path) -> None:
+    write_certificates(root / "certs", [CertSpec(f"n{i}", ("127.0.0.1",)) for i in (1, 2, 3)], 30)
+    cluster = Cluster(root)
+    cluster.encrypt(root / "certs", access__required=True)
+    engines = [Engine.open(each.config, health_port=each.health) for each in cluster.nodes.values()]
+    try:
+        await asyncio.gather(*[each.start() for each in engines])
+        for engine in engines:
+            await use(engine, has_machine=False)
+    finally:
+        await asyncio.gather(*[each.close() for each in engines])
+
+
+LIVES = {
+    "plain": one_engine,
+    "current loop": lambda root: one_engine(root, loop="current"),
+    "machines": lambda root: one_engine(root, machines={"probe": Probe()}),
+    "health port": lambda root: one_engine(root, health_port=free_ports(1)[0]),
+    "cluster": three_engines,
+    "TLS and tokens": three_secure_engines,
+}
+
+
+def outlive_engines(life: str, root: str) -> None:
+    async def main() -> None:
+        census.forget()
+        threads = new_threads()
+        await LIVES[life](Path(root))
+        await until("the threads end", lambda: not [t for t in threads() if "asyncio" not in t])
+        await asyncio.sleep(0)  # for what they have left to the event loop
+        if kept := DATA & census.holdings().keys():
+            print(f"{kept} is not freed", *census.garbage(), sep="\n")
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    "life",
+    [pytest.param(life, marks=() if life == "machines" else pytest.mark.long) for life in LIVES],
+)
+def test_a_closed_engine_frees_its_data(life: str, tmp_path: Path) -> None:
+    alone(outlive_engines, life, tmp_path)
+
+
+def open_and_close(kind: str, where: str) -> None:
+    async def live(_: object, i: int) -> None:
+        async with calls.using(OPEN[kind](where)) as db:
+            await calls.lock(db, i)
+            await calls.done(db.machine("probe", Probe).note("text"))
+
+    async def main() -> None:
+        if kind in ("Store", "Engine"):
+            await check({"open and close": (live, ())}, None, caller=Caller())
+            return
+        async with calls.using(OPEN[kind](where)) as other:
+            node = other.machine("probe", Probe)
+            await check({"open and close": (live, ())}, None, caller=Caller(), node=node)
+
+    asyncio.run(main())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", OPEN)
+def test_opening_and_closing_leaves_nothing(kind: str, where: str) -> None:
+    alone(open_and_close, kind, where)
