@@ -155,6 +155,8 @@ class EngineThread:
             _resolve(self._ready, ClosedError(CLOSED))
             raise
         except BaseException as error:
+            if isinstance(error, ClosedError):  # its traceback would keep the node in a cycle
+                error = error.again()
             _resolve(self._ended if self._ready.done() else self._ready, error)
 
     async def _bind_health_port(self) -> AbstractContextManager[socket.socket | None]:

@@ -56,12 +56,18 @@ async def three_secure_engines(root: Path) -> None:
         await asyncio.gather(*[each.close() for each in engines])
 
 
+async def cancel_start(root: Path) -> None:
+    for turns in range(10):
+        await calls.cancelled(lambda *_: one_engine(root))(None, turns)
+
+
 LIVES = {
     "plain": one_engine,
     "current loop": lambda root: one_engine(root, loop="current"),
     "machines": lambda root: one_engine(root, machines={"probe": Probe()}),
     "health port": lambda root: one_engine(root, health_port=free_ports(1)[0]),
     "cluster": three_engines,
+    "cancelled": cancel_start,
     "TLS and tokens": three_secure_engines,
 }
 
