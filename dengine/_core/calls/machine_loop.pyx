@@ -113,12 +113,12 @@ def pop_settled(dict results not None, uint64_t settled) -> list:
 
     Other threads add and remove waiters. Unlike Python code, this holds the GIL throughout.
     """
-    cdef list waiters = []
-    while results:
-        for number in results:                  # unlike iter(), this cannot start a collection
-            break
+    cdef list numbers = [], waiters = []        # first, as they can start a collection
+    for number in results:
         if <uint64_t>number > settled:
             break
+        numbers.append(number)
+    for number in numbers:
         waiters.append(results.pop(number))
     return waiters
 
