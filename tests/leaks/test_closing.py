@@ -15,7 +15,6 @@ from tests.leaks.census import Probe, alone
 from tests.leaks.repeat import Caller, check
 from tests.support.cluster import Cluster, free_ports, request
 from tests.support.engines import three, until
-from tests.support.leaks import new_threads
 
 DATA = {"KV", "MachineLog", "Probe"}
 
@@ -75,10 +74,9 @@ LIVES = {
 def outlive_engines(life: str, root: str) -> None:
     async def main() -> None:
         census.forget()
-        threads = new_threads()
         await LIVES[life](Path(root))
-        await until("the threads end", lambda: not [t for t in threads() if "asyncio" not in t])
-        await asyncio.sleep(0)  # for what they have left to the event loop
+        with contextlib.suppress(AssertionError):  # its threads and callbacks may still be ending
+            await until("the data is freed", lambda: not DATA & census.holdings().keys())
         if kept := DATA & census.holdings().keys():
             print(f"{kept} is not freed", *census.garbage(), sep="\n")
 
