@@ -294,8 +294,10 @@ class Attachment(Pool):
     # -------------------------------------------------------------------------------- event loops
     def channel(self, loop: asyncio.AbstractEventLoop) -> Channel:
         if (found := self.channels.get(loop)) is None:
-            for each in [each for each in list(self.channels) if each.is_closed()]:
-                self.channels.pop(each, None)
+            for other, channel in self.channels.copy().items():
+                if other.is_closed():
+                    channel.cancel_timer()  # or it would keep its connection until a collection
+                    self.channels.pop(other, None)
             found = self.channels[loop] = Channel(self, loop)
         return found
 

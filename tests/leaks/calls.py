@@ -165,6 +165,7 @@ FAILING: dict[str, tuple[Call, Any]] = {
 FAILING_IN_ENGINES: dict[str, tuple[Call, Any]] = {
     "refused transfer": (lambda db, i: db.transfer(9), errors.Error),
     "refused change of members": (lambda db, i: db.change_members("remove", 9), errors.Error),
+    "call in a loop that ends": (lambda db, i: asyncio.to_thread(asyncio.run, batch(db, i)), ()),
     "abandoned leadership": (lambda db, i: first(db.leadership()), ()),
 }
 SUCCEEDING: dict[str, Call] = {

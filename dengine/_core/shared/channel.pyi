@@ -9,5 +9,7 @@ class Channel:
     def __init__(self, pool: Pool, loop: asyncio.AbstractEventLoop) -> None: ...
     def flush(self) -> None:
         """Send the requests and notices that are waiting. Call this in the channel's loop."""
+    def cancel_timer(self) -> None:
+        """Call this in the channel's loop, or in any thread once that is closed."""
     def close(self) -> None:
         """Fail the pending requests of a closed handle. Call this in the channel's loop."""

@@ -154,11 +154,15 @@ cdef class Channel:
         self.in_flight = 0
         self.flush()
 
-    def close(self):
-        """Fail the pending requests of a closed handle. Call this in the channel's loop."""
+    def cancel_timer(self):
+        """Call this in the channel's loop, or in any thread once that is closed."""
         if self.timer is not None:
             self.timer.cancel()
             self.timer = None
+
+    def close(self):
+        """Fail the pending requests of a closed handle. Call this in the channel's loop."""
+        self.cancel_timer()
         if self.link is not None:
             self.disconnect()
         else:
