@@ -14,6 +14,7 @@ hiddenimports = [
     "binascii",
     "codecs",
     "collections.abc",
+    "contextlib",
     "contextvars",
     "datetime",
     "email.utils",
