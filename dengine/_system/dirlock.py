@@ -48,9 +48,10 @@ class Lock:
         try:
             lock_after_readers(fd, self.path)
         except BlockingIOError:
-            locked = self._locked_error(fd)
-            self.release()
-            raise locked from None
+            try:
+                raise self._locked_error(fd) from None
+            finally:
+                self.release()
         except OSError as error:
             self.release()
             if error.errno not in UNSUPPORTED:

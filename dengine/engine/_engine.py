@@ -260,7 +260,8 @@ class Engine(EngineBase, BaseEngine):
         return f"<dengine.Engine {cluster.db_root_dir!r}: node {cluster.node_id}, {state}>"
 
     def __del__(self) -> None:
-        if (thread := getattr(self, "_engine_thread", None)) is not None:  # __init__ may fail
+        thread = getattr(self, "_engine_thread", None)  # __init__ may fail
+        if thread is not None and not thread.closed:  # at exit, the modules' globals may be gone
             thread.forget()
             if self._runner is not None:
                 self._runner.runner.close()

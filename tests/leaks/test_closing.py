@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import gc
+import os
 from pathlib import Path
 from typing import Any
 
@@ -60,6 +62,12 @@ async def cancel_start(root: Path) -> None:
         await calls.cancelled(lambda *_: one_engine(root))(None, turns)
 
 
+async def forget_and_reopen(root: Path) -> None:
+    """Each engine waits for the lock until the previous one has closed by itself."""
+    for _ in range(5):
+        await (await Engine.open(root).__aenter__()).put("key", "value")
+
+
 LIVES = {
     "plain": one_engine,
     "current loop": lambda root: one_engine(root, loop="current"),
@@ -67,6 +75,7 @@ LIVES = {
     "health port": lambda root: one_engine(root, health_port=free_ports(1)[0]),
     "cluster": three_engines,
     "cancelled": cancel_start,
+    "forgotten": forget_and_reopen,
     "TLS and tokens": three_secure_engines,
 }
 
@@ -112,3 +121,17 @@ def open_and_close(kind: str, where: str) -> None:
 @pytest.mark.parametrize("kind", OPEN)
 def test_opening_and_closing_leaves_nothing(kind: str, where: str) -> None:
     alone(open_and_close, kind, where)
+
+
+def keep_until_exit(root: str) -> None:
+    async def main() -> None:
+        async with Engine.open(root, machines={"probe": Probe()}) as engine:
+            vars(os)["engine"] = engine  # it is dropped while Python clears the modules
+
+    asyncio.run(main())
+    gc.freeze()
+
+
+@pytest.mark.long
+def test_a_closed_engine_is_dropped_quietly_at_exit(tmp_path: Path) -> None:
+    alone(keep_until_exit, tmp_path)
