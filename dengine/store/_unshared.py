@@ -194,10 +194,10 @@ class Store(LocalStore, BaseStore):
             while not saving.done():
                 self._driver.run()
                 time.sleep(SNAPSHOT_POLL_S)
+            return self._directory.path_of(self._directory.newest_snapshot(self._driver))
         except StorageError:
             self.check()  # raises ClosedError if the store was closed meanwhile
             raise
-        return self._directory.path_of(self._directory.newest_snapshot(self._driver))
 
     def _start_ticker(self) -> bool:
         """Start the thread that runs steps while there are no calls. Called by the core."""

@@ -1,6 +1,7 @@
 """A call that races with `close` returns, or raises one of dengine's errors."""
 
 import asyncio
+import shutil
 import threading
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
@@ -8,7 +9,7 @@ from contextlib import contextmanager, suppress
 import pytest
 
 import dengine
-from dengine.errors import ClosedError, OutcomeUnknownError, UnavailableError
+from dengine.errors import ClosedError, LeaseLostError, OutcomeUnknownError, UnavailableError
 from tests.support.engines import run, until
 from tests.support.processes import WAIT_S
 from tests.threads.points import collection_points, switch_points
@@ -161,3 +162,35 @@ def test_calls_fail_once_the_loop_of_the_machines_is_closed(tmp_path):
     engine = new_engine(tmp_path / "data")
     asyncio.run(engine.start())
     run(call())
+
+
+def lock(store):
+    with store.lock("lock"):
+        pass
+
+
+STORE_CALLS = {
+    "snapshot": lambda store: store.snapshot(),
+    "put with a TTL": lambda store: store.put("key", "value", ttl=60),
+    "lock": lock,
+    "command": lambda store: store.machine("tally").add(),
+    "query": lambda store: store.machine("tally").read(),
+    "close": lambda store: store.close(),
+}
+
+
+@pytest.mark.parametrize(
+    ("call", "within"),
+    [
+        ("snapshot", "Directory.path_of"),
+        *(pytest.param(call, "", marks=pytest.mark.long) for call in STORE_CALLS),
+    ],
+)
+def test_store_is_closed_during_a_call(tmp_path, call, within):
+    for point in switch_points(within):
+        directory = tmp_path / f"at{point.number}"
+        with dengine.open(directory, strategy="MemFirst", machines={"tally": Tally()}) as store:
+            with suppress(ClosedError, UnavailableError, LeaseLostError), point(store.close):
+                STORE_CALLS[call](store)
+        shutil.rmtree(directory)
+    assert point.number > 0
