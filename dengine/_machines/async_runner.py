@@ -52,6 +52,7 @@ NOT_RUN = -1  # in place of `Runner.resets`, which it never equals, so that a qu
 FIRST_ATTEMPT = b"\xff" * 8  # the end of a client session's fields; see shared/wire.pxd
 
 T = TypeVar("T")
+Visitor = tuple[asyncio.Future[Any], Callable[[], object]]  # a caller in another loop, and its call
 
 
 class WeakEngine:
@@ -96,7 +97,7 @@ class AsyncRunner:
         )
         self.results: dict[int, asyncio.Future[object]] = {}  # callers, by command number
         self.waiting: dict[asyncio.Future[object], tuple[int, bool]] = {}  # see `wait_settled`
-        self.visitors: dict[asyncio.Future[Any], Callable[[], object]] = {}  # see `in_loop`
+        self.visitors: dict[int, Visitor] = {}  # by the id of their future; see `in_loop`
         self.refusing = False  # the runner is stuck, and will be for a while
         self.scheduled = False  # a call to `step` is pending
         self.ended = False  # the engine was closed, or its node has stopped
@@ -229,8 +230,8 @@ class AsyncRunner:
         """Fail the calls that were registered before or after `end`. Thread-safe."""
         closed_error = self.engine.closed_error
         self.fail_waiters("had no final outcome when the engine was closed", closed_error)
-        for waiter in self.visitors.copy():
-            if self.visitors.pop(waiter, None) is not None:
+        for key, (waiter, _) in self.visitors.copy().items():
+            if self.visitors.pop(key, None) is not None:
                 resolve(waiter, closed_error(), ok=False)
 
     def fail_waiters(self, reason: str, query_error: Callable[[], Exception]) -> None:
@@ -450,9 +451,9 @@ class AsyncRunner:
         if (loop := asyncio.get_running_loop()) is self.loop:
             return function()
         waiter: asyncio.Future[T] = loop.create_future()
-        self.visitors[waiter] = function
-        try:
-            self.loop.call_soon_threadsafe(self.serve_visitor, waiter)
+        self.visitors[id(waiter)] = waiter, function
+        try:  # without the future, as the traceback of a failed query can hold the loop's handle
+            self.loop.call_soon_threadsafe(self.serve_visitor, id(waiter))
         except RuntimeError:  # the loop is closed
             self.end()
         if self.ended:
@@ -462,17 +463,19 @@ class AsyncRunner:
         finally:
             del waiter  # it holds the exception, whose traceback holds this frame
 
-    def serve_visitor(self, waiter: asyncio.Future[Any]) -> None:
-        if (function := self.visitors.pop(waiter, None)) is not None:
-            try:
-                resolve(waiter, function(), ok=True)
-            except Exception as error:
-                resolve(waiter, error, ok=False)
-            except BaseException:  # Ctrl-C, which may end the loop
-                resolve(waiter, failure("NO_LEADER", what=WAITING), ok=False)
-                raise
-            finally:
-                del waiter  # the traceback of a failed query holds this frame
+    def serve_visitor(self, key: int) -> None:
+        waiter, function = self.visitors.pop(key, (None, None))
+        if waiter is None or function is None:  # `end` has failed it
+            return
+        try:
+            resolve(waiter, function(), ok=True)
+        except Exception as error:
+            resolve(waiter, error, ok=False)
+        except BaseException:  # Ctrl-C, which may end the loop
+            resolve(waiter, failure("NO_LEADER", what=WAITING), ok=False)
+            raise
+        finally:
+            del waiter  # the traceback of a failed query holds this frame
 
     async def wait_settled(self, number: int, own: bool = False) -> object:
         """Wait until the outcome of command `number` is final, and return it if it is our `own`.
