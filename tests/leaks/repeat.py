@@ -47,8 +47,8 @@ async def repeat(call: Call, expected: Any, subject: object, times: int) -> None
 async def leaks(name: str, call: Call, expected: Any, subject: object, probes: Probes) -> list[str]:
     """Return the cycles in the garbage, or else whatever keeps growing with the number of calls.
 
-    Background work and calls that are still ending hold a few objects too. Unlike a leak, those
-    fall behind once there have been enough calls.
+    Background work, lazy imports and calls that are still ending hold objects too. Unlike a leak,
+    they do not keep up with rounds that double in size.
     """
     for probe in probes.values():
         await done(probe.forget())
@@ -66,8 +66,9 @@ async def leaks(name: str, call: Call, expected: Any, subject: object, probes: P
             cycles += [f"garbage in the {who}: {cycle}" for cycle in report["garbage"]]
             for kind, count in report["holdings"].items():
                 more = count - before[who].get(kind, 0)
-                if more >= total * GROWTH and kind not in kept:
-                    grown.append(f"{total} calls left {more} of {kind} in the {who}")
+                if more >= times * GROWTH and kind not in kept:
+                    grown.append(f"{times} calls left {more} of {kind} in the {who}")
+            before[who] = report["holdings"]
         if cycles or not grown or total >= MAX_CALLS:
             return cycles or grown
 

@@ -189,8 +189,8 @@ STORE_CALLS = {
 def test_store_is_closed_during_a_call(tmp_path, call, within):
     for point in switch_points(within):
         directory = tmp_path / f"at{point.number}"
-        with dengine.open(directory, strategy="MemFirst", machines={"tally": Tally()}) as store:
-            with suppress(ClosedError, UnavailableError, LeaseLostError), point(store.close):
-                STORE_CALLS[call](store)
+        store = dengine.open(directory, strategy="MemFirst", machines={"tally": Tally()})
+        with store, suppress(ClosedError, UnavailableError, LeaseLostError), point(store.close):
+            STORE_CALLS[call](store)
         shutil.rmtree(directory)
     assert point.number > 0
