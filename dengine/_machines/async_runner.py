@@ -52,7 +52,7 @@ NOT_RUN = -1  # in place of `Runner.resets`, which it never equals, so that a qu
 FIRST_ATTEMPT = b"\xff" * 8  # the end of a client session's fields; see shared/wire.pxd
 
 T = TypeVar("T")
-Visitor = tuple[asyncio.Future[Any], Callable[[], object]]  # a caller in another loop, and its call
+PendingCall = tuple[asyncio.Future[Any], Callable[[], object]]  # of a caller in another loop
 
 
 class WeakEngine:
@@ -76,7 +76,7 @@ class AsyncRunner:
     """Runs the machines of one Engine in the event loop in which it was created.
 
     Only that loop's thread runs the machines and uses the timers. Any thread may register a caller
-    in `results`, `waiting` or `visitors`, and must check `ended` afterwards. The thread that
+    in `results`, `waiting` or `pending_calls`, and must check `ended` afterwards. The thread that
     removes a caller resolves its future.
     """
 
@@ -97,7 +97,7 @@ class AsyncRunner:
         )
         self.results: dict[int, asyncio.Future[object]] = {}  # callers, by command number
         self.waiting: dict[asyncio.Future[object], tuple[int, bool]] = {}  # see `wait_settled`
-        self.visitors: dict[int, Visitor] = {}  # by the id of their future; see `in_loop`
+        self.pending_calls: dict[int, PendingCall] = {}  # by their future's id; see `in_loop`
         self.refusing = False  # the runner is stuck, and will be for a while
         self.scheduled = False  # a call to `step` is pending
         self.ended = False  # the engine was closed, or its node has stopped
@@ -230,8 +230,8 @@ class AsyncRunner:
         """Fail the calls that were registered before or after `end`. Thread-safe."""
         closed_error = self.engine.closed_error
         self.fail_waiters("had no final outcome when the engine was closed", closed_error)
-        for key, (waiter, _) in self.visitors.copy().items():
-            if self.visitors.pop(key, None) is not None:
+        for key, (waiter, _) in self.pending_calls.copy().items():
+            if self.pending_calls.pop(key, None) is not None:
                 resolve(waiter, closed_error(), ok=False)
 
     def fail_waiters(self, reason: str, query_error: Callable[[], Exception]) -> None:
@@ -451,9 +451,9 @@ class AsyncRunner:
         if (loop := asyncio.get_running_loop()) is self.loop:
             return function()
         waiter: asyncio.Future[T] = loop.create_future()
-        self.visitors[id(waiter)] = waiter, function
+        self.pending_calls[id(waiter)] = waiter, function
         try:  # without the future, as the traceback of a failed query can hold the loop's handle
-            self.loop.call_soon_threadsafe(self.serve_visitor, id(waiter))
+            self.loop.call_soon_threadsafe(self.run_pending_call, id(waiter))
         except RuntimeError:  # the loop is closed
             self.end()
         if self.ended:
@@ -463,8 +463,8 @@ class AsyncRunner:
         finally:
             del waiter  # it holds the exception, whose traceback holds this frame
 
-    def serve_visitor(self, key: int) -> None:
-        waiter, function = self.visitors.pop(key, (None, None))
+    def run_pending_call(self, key: int) -> None:
+        waiter, function = self.pending_calls.pop(key, (None, None))
         if waiter is None or function is None:  # `end` has failed it
             return
         try:
