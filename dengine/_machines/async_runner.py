@@ -101,6 +101,7 @@ class AsyncRunner:
         self.refusing = False  # the runner is stuck, and will be for a while
         self.scheduled = False  # a call to `step` is pending
         self.ended = False  # the engine was closed, or its node has stopped
+        self.is_state_final = False  # the machines' loop has noticed that, so no command is running
         # The cache of `choose_version`, the agreed versions it is based on, and its expiry time.
         self.chosen: dict[tuple[str, Method], tuple[bytes, Method]] = {}
         self.agreed: dict[str, int] = {}
@@ -215,12 +216,13 @@ class AsyncRunner:
         self.runner.close()
         self.fail_after_end()
         if self.loop is asyncio._get_running_loop():
-            self.cancel_tasks()
+            self.end_in_loop()
         else:
             with contextlib.suppress(RuntimeError):  # the loop is closed
-                self.loop.call_soon_threadsafe(self.cancel_tasks)
+                self.loop.call_soon_threadsafe(self.end_in_loop)
 
-    def cancel_tasks(self) -> None:
+    def end_in_loop(self) -> None:
+        self.is_state_final = True
         for pending in (self.announcing, self.timer, self.agreement.transfer):
             if pending is not None:
                 pending.cancel()
@@ -447,8 +449,8 @@ class AsyncRunner:
             value = None  # an exception would form a cycle with this frame
 
     async def in_loop(self, function: Callable[[], T]) -> T:
-        """Call `function` in the machines' event loop, where no command is in progress."""
-        if (loop := asyncio.get_running_loop()) is self.loop:
+        """Call `function` while no command is in progress, in the machines' loop if need be."""
+        if (loop := asyncio.get_running_loop()) is self.loop or self.is_state_final:
             return function()
         waiter: asyncio.Future[T] = loop.create_future()
         self.pending_calls[id(waiter)] = waiter, function

@@ -164,6 +164,13 @@ def test_calls_fail_once_the_loop_of_the_machines_is_closed(tmp_path):
     run(call())
 
 
+def test_eventual_query_of_another_loop_reads_a_closed_engine(tmp_path):
+    with engine_in_thread(tmp_path / "data") as (engine, close):
+        tally = engine.machine("tally")
+        close()
+        assert run(tally.read(consistency="eventual")) == 1
+
+
 def lock(store):
     with store.lock("lock"):
         pass
