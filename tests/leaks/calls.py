@@ -5,13 +5,13 @@ Each takes the database and a new number. The key `text` exists, and so do sever
 
 import asyncio
 import contextlib
-import inspect
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import dengine
 from dengine import errors
 from tests.leaks.census import MACHINES, Probe
+from tests.support.any_class import done, is_async, rows_of, using
 
 Call = Callable[[Any, int], Any]
 ROWS = {f"rows/{i:04}": "v" for i in range(1100)}
@@ -29,33 +29,8 @@ OPEN: dict[str, Callable[[str], Any]] = {
 }
 
 
-def is_async(db: object) -> bool:
-    return hasattr(db, "__aenter__")
-
-
-async def done(result: Any) -> Any:
-    try:
-        return await result if inspect.isawaitable(result) else result
-    finally:
-        del result  # a future would form a cycle with its exception and this frame
-
-
-@contextlib.asynccontextmanager
-async def entered(manager: Any) -> AsyncIterator[Any]:
-    with manager as value:
-        yield value
-
-
-def using(manager: Any) -> Any:
-    return manager if is_async(manager) else entered(manager)
-
-
 async def first(rows: Any) -> Any:
     return await anext(aiter(rows)) if hasattr(rows, "__aiter__") else next(iter(rows))
-
-
-async def whole(rows: Any) -> list[Any]:
-    return [row async for row in rows] if hasattr(rows, "__aiter__") else list(rows)
 
 
 def divide(*_: int) -> int:
@@ -175,7 +150,7 @@ SUCCEEDING: dict[str, Call] = {
     "txn": lambda db, i: db.txn([], [PUT]),
     "batch": batch,
     "transact": lambda db, i: db.transact(transact),
-    "range": lambda db, i: whole(db.keys("rows/")),
+    "range": lambda db, i: rows_of(db.keys("rows/")),
     "count": lambda db, i: db.count("rows/"),
     "watch": watch,
     "mirror": mirror,

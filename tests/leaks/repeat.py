@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from tests.leaks import census
-from tests.leaks.calls import Call, done
+from tests.leaks.calls import Call
+from tests.support.any_class import done
 
 Probes = Mapping[str, Any]
 WARM_UP = 2  # calls that may import modules, fill caches and open connections

@@ -9,11 +9,12 @@ from tests.leaks import calls
 from tests.leaks.calls import OPEN
 from tests.leaks.census import Probe, alone
 from tests.leaks.repeat import Caller, check
+from tests.support.any_class import done, using
 
 
 async def check_calls(kind: str, where: str, table: dict[str, Any]) -> None:
-    async with calls.using(OPEN[kind](where)) as db:
-        await calls.done(db.update(calls.ROWS | {"text": "x"}))
+    async with using(OPEN[kind](where)) as db:
+        await done(db.update(calls.ROWS | {"text": "x"}))
         node = {} if kind in ("Store", "Engine") else {"node": db.machine("probe", Probe)}
         await check(table, db, caller=Caller(), **node)
 

@@ -15,6 +15,7 @@ from tests.leaks import calls, census
 from tests.leaks.calls import OPEN
 from tests.leaks.census import Probe, alone
 from tests.leaks.repeat import Caller, check
+from tests.support.any_class import done, using
 from tests.support.cluster import Cluster, free_ports, request
 from tests.support.engines import three, until
 
@@ -25,9 +26,9 @@ async def use(db: Any, has_machine: bool = True) -> None:
     for call in calls.watch, calls.mirror, calls.lock:
         await call(db, 0)
     if has_machine:
-        await calls.done(db.machine("probe", Probe).note("text"))
+        await done(db.machine("probe", Probe).note("text"))
         with contextlib.suppress(errors.Error):
-            await calls.done(db.machine("probe", Probe).refuse("text"))
+            await done(db.machine("probe", Probe).refuse("text"))
 
 
 async def one_engine(root: Path, **options: Any) -> None:
@@ -102,15 +103,15 @@ def test_a_closed_engine_frees_its_data(life: str, tmp_path: Path) -> None:
 
 def open_and_close(kind: str, where: str) -> None:
     async def live(_: object, i: int) -> None:
-        async with calls.using(OPEN[kind](where)) as db:
+        async with using(OPEN[kind](where)) as db:
             await calls.lock(db, i)
-            await calls.done(db.machine("probe", Probe).note("text"))
+            await done(db.machine("probe", Probe).note("text"))
 
     async def main() -> None:
         if kind in ("Store", "Engine"):
             await check({"open and close": (live, ())}, None, caller=Caller())
             return
-        async with calls.using(OPEN[kind](where)) as other:
+        async with using(OPEN[kind](where)) as other:
             node = other.machine("probe", Probe)
             await check({"open and close": (live, ())}, None, caller=Caller(), node=node)
 

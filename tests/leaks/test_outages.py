@@ -13,6 +13,7 @@ from dengine import errors
 from tests.leaks import calls
 from tests.leaks.census import alone
 from tests.leaks.repeat import Caller, check, repeat
+from tests.support.any_class import is_async, rows_of, using
 from tests.support.cluster import Cluster
 from tests.support.engines import until
 
@@ -40,13 +41,13 @@ TIMING_OUT = {
     "txn": lambda db, i: db.txn([], [calls.PUT], timeout=BRIEF_S),
     "count": lambda db, i: db.count("rows/", timeout=BRIEF_S),
     "scan": lambda db, i: db.scan("rows/", timeout=BRIEF_S),
-    "range": lambda db, i: calls.whole(db.items("rows/", timeout=BRIEF_S)),
+    "range": lambda db, i: rows_of(db.items("rows/", timeout=BRIEF_S)),
 }
 ABANDONED = {"cancelled range": cancel_range, "unused range": leave_range_unused}
 
 
 async def time_out(db: Any) -> None:
-    table = TIMING_OUT | (ABANDONED if calls.is_async(db) else {})
+    table = TIMING_OUT | (ABANDONED if is_async(db) else {})
 
     async def all_at_once(db: Any, i: int) -> None:
         await asyncio.gather(*[repeat(f, errors.UnavailableError, db, 1) for f in table.values()])
@@ -80,7 +81,7 @@ def test_an_engine_without_a_quorum_leaves_nothing(kind: str, tmp_path: Path) ->
 
 def reach_no_node(kind: str, url: str) -> None:
     async def main() -> None:
-        async with calls.using(calls.OPEN[kind](url)) as db:
+        async with using(calls.OPEN[kind](url)) as db:
             await time_out(db)
 
     asyncio.run(main())

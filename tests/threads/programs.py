@@ -5,41 +5,19 @@ Each is written once, as coroutines. With a blocking class they never suspend. A
 """
 
 import asyncio
-import inspect
 import time
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 
 import dengine
 from dengine.errors import ConflictError, RequestError
+from tests.support.any_class import done, is_async, rows_of, using
 from tests.support.processes import WAIT_S
 from tests.threads.tally import Tally
 
 THREADS = 4
 TTL_S = 60  # of leases, which no pause may end
 POLL_S = 0.01
-
-
-def is_async(db):
-    return hasattr(db, "__aenter__")
-
-
-async def done(result):
-    return await result if inspect.isawaitable(result) else result
-
-
-@asynccontextmanager
-async def using(manager):
-    if is_async(manager):
-        async with manager as entered:
-            yield entered
-    else:
-        with manager as entered:
-            yield entered
-
-
-async def rows_of(rows):
-    return [row async for row in rows] if hasattr(rows, "__aiter__") else list(rows)
 
 
 async def next_of(events):

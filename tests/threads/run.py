@@ -26,10 +26,11 @@ import uvloop
 
 import dengine
 from dengine.errors import ClosedError, LeaseLostError, UnavailableError
+from tests.support.any_class import done, is_async, using
 from tests.support.cluster import SLOW_ELECTIONS, Cluster, eventually
 from tests.support.leaks import new_threads
 from tests.support.processes import WAIT_S
-from tests.threads.programs import PROGRAMS, THREADS, Program, done, is_async, using
+from tests.threads.programs import PROGRAMS, THREADS, Program
 from tests.threads.switches import PACKAGE, Pauses
 from tests.threads.tally import Tally
 
