@@ -13,6 +13,7 @@ commands but never a heartbeat.
 
 from __future__ import annotations
 
+import decimal
 import logging
 import threading
 import time
@@ -36,7 +37,7 @@ from dengine._machines.state import (
     SavedState,
     ignore,
     label,
-    with_decimal_context,
+    deterministic,
 )
 from dengine._machines.verdicts import CONFIRM, OUTCOMES, VOTE, StateAfter, Verdicts
 from dengine._model.interrupts import pass_interrupt
@@ -59,12 +60,21 @@ log = logging.getLogger("dengine.machines")
 T = TypeVar("T")
 
 
+class Save(NamedTuple):
+    """A state from which commands can be replayed."""
+
+    number: int  # the last command included in the state
+    state: bytes
+    decimal_context: decimal.Context  # a later command may change it; kept in memory only
+
+
 class SaveResult(NamedTuple):
     """The outcome of saving the state."""
 
     resets: int  # `Runner.resets` when the save began
     number: int  # the last command included in the state
     state: bytes | None  # None if the save failed
+    decimal_context: decimal.Context
     error: str
     callback: Callable[[bytes], None] | None
 
@@ -96,7 +106,8 @@ class Runner(MachineSet):
         self.changed: set[bytes] = set()  # keys whose code no longer repeats a logged refusal
         self.unreplayable = 0  # the last command that caused a ReplayError
         self.resets = 0  # number of restarts from the saved state
-        self.saves: list[StateAfter] = []  # the oldest and newest non-final states
+        self.base: Save | None = None  # the log's saved state
+        self.saves: list[Save] = []  # the oldest and newest states that have not replaced it yet
         self.saved_bytes = SAVED_BYTES
         self.saving = False  # a child process is saving the state
         self.child: fork.Child | None = None
@@ -105,11 +116,16 @@ class Runner(MachineSet):
         self.on_command: Callable[[bytes], None] | None = None  # called after each command
         self.on_checkpoint: Callable[[], None] | None = None  # see `checkpoint`
 
+    @deterministic
     def restart(self, machine_log: MachineLog) -> None:
         """Load the log's saved state, and prepare to run all commands after it."""
         self.batch = machine_log.replay()
         self.position = 0
-        self.load(machine_log.state)
+        if self.base is None or self.base.state is not machine_log.state:
+            self.base = Save(
+                machine_log.state_number, machine_log.state, self.copy_decimal_context()
+            )
+        self.restore(self.base)
         self.context.number = self.settled = machine_log.state_number
         self.failed = {}
         self.undecided = {}
@@ -126,6 +142,10 @@ class Runner(MachineSet):
         look_ahead(machine_log, self.verdicts)
         self.verdicts.new = []
         self.machine_log = machine_log
+
+    def restore(self, save: Save) -> None:
+        decimal.setcontext(save.decimal_context.copy())
+        self.load(save.state)
 
     def invalidate(self) -> None:
         """Make the next `run` restart from the saved state, for example after Ctrl-C."""
@@ -159,7 +179,7 @@ class Runner(MachineSet):
         """The last command that has an outcome on this node, which a missing one has not."""
         return self.number - 1 if self.missing else self.number
 
-    @with_decimal_context
+    @deterministic
     def run(self, machine_log: MachineLog, until: float, awaited: Container[int]) -> bool:
         """Run queued commands until the monotonic time `until`. Return whether work remains.
 
@@ -281,7 +301,7 @@ class Runner(MachineSet):
         if self.count(command):
             self.checkpoint()
         if not (ok or refused or skipped) and (state := self.try_dump()) is not None:
-            self.add_save(number, state)  # so that the next rollback has little to replay
+            self.add_current_state(state)  # so that the next rollback has little to replay
 
     def warn_slow(self) -> None:
         log.warning(
@@ -427,16 +447,17 @@ class Runner(MachineSet):
         self.context.number += 1
         self.context.enter(command)
 
+    @deterministic
     def rewind(self, number: int) -> None:
         """Rebuild the state after command `number` from the newest saved state before it."""
         machine_log = self.machine_log
         context = self.context
         assert machine_log is not None
-        saves = [StateAfter(machine_log.state_number, machine_log.state), *self.saves]
-        first, state = max(each for each in saves if each.number <= number)
+        assert self.base is not None
+        *_, save = (each for each in (self.base, *self.saves) if each.number <= number)
         self.machine_log = None  # if this is interrupted, the next `run` restarts
-        self.load(state)
-        base = machine_log.state_number
+        self.restore(save)
+        first, base = save.number, machine_log.state_number
         commands = machine_log.replay()[first - base : number - base]
         for current, command in enumerate(commands, first + 1):
             context.enter(command)
@@ -473,9 +494,10 @@ class Runner(MachineSet):
         assert self.machine_log is not None
         number = self.number
         resets = self.resets
+        context = self.copy_decimal_context()
 
         def on_exit(state: bytes | None, error: str) -> None:
-            self.finished_saves.append(SaveResult(resets, number, state, error, callback))
+            self.finished_saves.append(SaveResult(resets, number, state, context, error, callback))
             self.wake()
 
         if not self.quick:
@@ -493,7 +515,7 @@ class Runner(MachineSet):
         state = self.try_dump()
         self.quick = time.monotonic() - started < QUICK_S
         if state is not None:
-            self.finish_save(SaveResult(resets, number, state, "", callback))
+            self.finish_save(SaveResult(resets, number, state, context, "", callback))
 
     def finish_save(self, result: SaveResult) -> None:
         """Process a completed save. Call this in the runner's thread, between commands."""
@@ -502,23 +524,27 @@ class Runner(MachineSet):
             self.report_save_error(result.error)
             return
         if result.resets == self.resets:
-            self.add_save(result.number, result.state)
+            self.add_save(Save(result.number, result.state, result.decimal_context))
             if result.callback is not None:
                 result.callback(result.state)
 
-    def add_save(self, number: int, state: bytes) -> None:
-        """Record the serialized state after command `number`."""
+    def add_current_state(self, state: bytes) -> None:
+        """Record a result of `dump`, before another command runs."""
+        self.add_save(Save(self.number, state, self.copy_decimal_context()))
+
+    def add_save(self, save: Save) -> None:
         assert self.machine_log is not None
         self.save_error = ""
-        if number >= (self.saves[-1].number if self.saves else self.machine_log.state_number):
-            self.saves[1:] = [StateAfter(number, state)]
+        if save.number >= (self.saves[-1].number if self.saves else self.machine_log.state_number):
+            self.saves[1:] = [save]
         self.compact()
 
     def compact(self) -> None:
         """Replace queued commands by a saved state, once all outcomes in that state are final."""
         while self.saves and (number := self.saves[0].number) <= self.settled:
             assert self.machine_log is not None
-            self.machine_log.checkpoint(*self.saves.pop(0))
+            self.base = self.saves.pop(0)
+            self.machine_log.checkpoint(number, self.base.state)
             self.failed = {each: error for each, error in self.failed.items() if each > number}
             self.verdicts.forget(number)
 

@@ -47,18 +47,22 @@ F = TypeVar("F", bound=Callable[..., object])
 decimal_settings = attrgetter("prec", "rounding")
 
 
-def with_decimal_context(method: F) -> F:
-    """Make a method of a MachineSet round in the same way, whichever thread or task calls it."""
+def deterministic(method: F) -> F:
+    """Run a method of a MachineSet with the commands' time and decimal context, in any thread."""
 
     @wraps(method)
     def call(self: MachineSet, *args: Any) -> object:
+        if self.context.running:
+            return method(self, *args)
         callers = decimal.getcontext()
         try:
+            self.context.running = True
             decimal.setcontext(self.decimal_context)
             result = method(self, *args)
             self.keep_decimal_context()
             return result
         finally:
+            self.context.running = False
             decimal.setcontext(callers)
 
     return cast(F, call)
@@ -146,6 +150,11 @@ class MachineSet:
             known = ", ".join(self.machines) or "none"
             raise RequestError(f"there is no machine {name!r}; available: {known}")
 
+    @deterministic
+    def copy_decimal_context(self) -> decimal.Context:
+        """Return the context in which the next command would run."""
+        return decimal.getcontext().copy()
+
     def keep_decimal_context(self) -> None:
         """Keep what commands have changed, since logs of 0.7 rely on that. Snapshots lack it."""
         self.decimal_context = decimal.getcontext()
@@ -157,7 +166,7 @@ class MachineSet:
             )
 
     # ------------------------------------------------------------------------------- serialization
-    @with_decimal_context
+    @deterministic
     def dump(self) -> bytes:
         """Serialize all machines and their metadata."""
         saved = SavedState(
@@ -201,7 +210,7 @@ class MachineSet:
         digests = {name: saved.machines[name][: serialization.DIGEST] for name in automatic}
         return ENCODER.encode(saved._replace(machines=saved.machines | digests))
 
-    @with_decimal_context
+    @deterministic
     def load(self, state: bytes) -> None:
         """Replace the state. Raise FormatError if this program cannot load it.
 
@@ -255,7 +264,7 @@ class MachineSet:
             self.remember(result, ok=True)
         return result
 
-    @with_decimal_context
+    @deterministic
     def replay(self, number: int, command: bytes) -> None:
         """Run an earlier command again to rebuild the state."""
         self.context.number = number

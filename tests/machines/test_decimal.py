@@ -82,3 +82,58 @@ def test_engine(tmp_path, loop, expected):
         assert seen[-3:] == [expected] * 3
 
     run(main())
+
+
+class Account(dengine.Machine):
+    def __init__(self):
+        self.total = decimal.Decimal(0)
+
+    @dengine.command
+    def deposit(self, amount: decimal.Decimal) -> decimal.Decimal:
+        self.total += amount
+        return self.total
+
+    @dengine.command
+    def set_precision(self, digits: int, replace: bool) -> None:
+        if replace:
+            decimal.setcontext(decimal.Context(prec=digits))
+        decimal.getcontext().prec = digits
+
+    @dengine.command
+    def fail(self) -> None:
+        decimal.getcontext().prec = 1
+        raise KeyError
+
+    @dengine.query
+    def balance(self) -> decimal.Decimal:
+        return self.total
+
+
+@pytest.mark.parametrize("replace", [False, True])
+@pytest.mark.parametrize("saved_after", ["nothing", "deposit", "set_precision"])
+def test_undo_replays_each_command_with_the_precision_that_it_had(tmp_path, saved_after, replace):
+    with dengine.open(tmp_path, machines={"m": Account()}) as db:
+        account = db.machine("m", Account)
+        steps = {
+            "deposit": lambda: account.deposit(decimal.Decimal("12345.67")),
+            "set_precision": lambda: account.set_precision(4, replace),
+        }
+        for name, step in steps.items():
+            step()
+            if name == saved_after:
+                db.snapshot()
+        for _ in range(2):
+            with pytest.raises(dengine.errors.RequestError):
+                account.fail()
+            assert str(account.balance()) == "12345.67"
+        assert str(account.deposit(decimal.Decimal(0))) == "1.235E+4"
+    assert decimal.getcontext().prec == 28
+
+
+def test_restart_after_an_interrupt_replays_with_the_first_precision(tmp_path):
+    with dengine.open(tmp_path, machines={"m": Account()}) as db:
+        account = db.machine("m", Account)
+        account.deposit(decimal.Decimal("12345.67"))
+        account.set_precision(4, False)
+        db._runner.runner.invalidate()
+        assert str(account.balance()) == "12345.67"

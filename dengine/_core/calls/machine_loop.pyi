@@ -56,6 +56,8 @@ class CommandContext:
     rng: Random | None
     """The command's random generator, created on first use."""
     error: BaseException | None
+    running: bool
+    """Commands are being run, or the state saved or loaded."""
     stopped: bool
     """Whether the runner has stopped running commands."""
     def enter(self, command: bytes) -> tuple[bytes, bool, bytes]:

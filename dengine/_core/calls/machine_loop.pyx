@@ -133,6 +133,7 @@ cdef class CommandContext:
     cdef public uint64_t every_bytes
     cdef public object rng                  # the command's random generator, created on first use
     cdef public object error
+    cdef public bint running                # commands are being run, or the state saved or loaded
     cdef public bint stopped                # the runner has stopped running commands
 
     cpdef tuple enter(self, bytes command):
