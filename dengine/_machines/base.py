@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+import time
 import weakref
 from collections import namedtuple
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
@@ -119,15 +120,17 @@ class Machine:
 
     @property
     def now(self) -> datetime:
-        """The time at which the current command was submitted, in UTC.
+        """In a command, the time at which it was submitted, in UTC.
 
-        It is taken from the clock of the node that received the command, is the same on all nodes,
-        and never decreases. Outside a node, as in a unit test, it is the current time.
+        That is taken from the clock of the node that received the command, is the same on all
+        nodes, and never decreases. In a query, it is the current time, or that of the last command
+        if that is later. Outside a node, as in a unit test, it is the current time.
         """
         context = context_of(self)
         if context is None:  # not attached to a node
             return datetime.now(UTC)
-        return datetime.fromtimestamp(context.at_ms / 1000, UTC)
+        at_ms = context.at_ms if context.running else max(context.at_ms, time.time_ns() // 10**6)
+        return datetime.fromtimestamp(at_ms / 1000, UTC)
 
     @property
     def random(self) -> Random:
