@@ -158,7 +158,7 @@ class Machine:
         """
         initial = attachment(self).initial if id(self) in attachments else b""
         vars(self).clear()
-        vars(self).update(serialization.loads(data, initial))
+        vars(self).update(serialization.loads(data, initial, type(self).__module__))
 
 
 class Call(Protocol[P, T_co]):

@@ -80,6 +80,7 @@ PLAIN = frozenset(
 CONTAINERS = (list, dict, deque)  # the mutable ones that can be part of a cycle
 SAVE_ERRORS = (TypeError, ValueError, KeyError, AttributeError, RecursionError, pickle.PickleError)
 TEXT = (PurePath, IPv4Address, IPv4Network, IPv6Address, IPv6Network)
+SCRIPTS = ("__main__", "__mp_main__")  # the second is the script in a child of multiprocessing
 PYDANTIC_TYPES = ("pydantic.types", "pydantic.networks")  # such as ByteSize and NameEmail
 
 
@@ -437,17 +438,25 @@ def is_mutable(kind: Any) -> bool:
 
 
 class Restricted(pickle.Unpickler):
-    """An unpickler that resolves only plain data classes and imports nothing."""
+    """An unpickler that resolves only plain data classes and imports nothing.
+
+    A class that was saved by a script is also sought in `machine_module`, where it may have moved.
+    """
+
+    def __init__(self, stream: io.BytesIO, machine_module: str = "") -> None:
+        super().__init__(stream)
+        self.machine_module = machine_module
 
     def find_class(self, module: str, name: str) -> object:
         if module.startswith("dengine.") and name == record.__name__:
             return record
-        found: object = sys.modules.get(module)
-        for part in name.split("."):
-            found = getattr(found, part, None)
-        if found is not re.compile and not (isinstance(found, type) and is_plain(found)):
-            raise TypeError(f"the saved state needs the class {module}.{name}")
-        return found
+        for place in (module, self.machine_module) if module in SCRIPTS else (module,):
+            found: object = sys.modules.get(place)
+            for part in name.split("."):
+                found = getattr(found, part, None)
+            if found is re.compile or (isinstance(found, type) and is_plain(found)):
+                return found
+        raise TypeError(f"the saved state needs the class {module}.{name}")
 
 
 class KeyRecorder(Restricted):
@@ -535,12 +544,12 @@ def dumps(attributes: dict[str, object], initial: frozenset[str] = frozenset()) 
     return out.getvalue()
 
 
-def loads(data: bytes, initial: bytes = b"") -> dict[str, object]:
+def loads(data: bytes, initial: bytes = b"", machine_module: str = "") -> dict[str, object]:
     """Return the saved attributes, and those of `initial` that were neither saved nor deleted."""
     attributes = loads(initial) if initial else {}
     stream = io.BytesIO(data)
     stream.seek(DIGEST)
-    attributes |= Restricted(stream).load()
+    attributes |= Restricted(stream, machine_module).load()
     if stream.read(len(DELETED)) == DELETED:
         for name in Restricted(stream).load():
             attributes.pop(name, None)
