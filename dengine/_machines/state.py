@@ -29,6 +29,7 @@ from dengine.errors import ConfigError, FormatError, Refused, RequestError
 QUICK_BYTES = 1 << 20  # a loaded state below this size is assumed to be quick to save
 SAVE_RETRY_S = 10.0  # delay after a failed save
 FORMAT = 1  # of `SavedState`
+UNUSED = b"\0initial"  # follows an automatically saved initial state; `Machine.load` ignores it
 
 # The keys of internal commands start with @, so they cannot collide with those of user commands.
 STATE = b"@state"  # node, command number, hash of the state after that command
@@ -83,6 +84,10 @@ class SavedState(NamedTuple):
     def decode(cls, data: bytes) -> SavedState:
         """Decode the result of `MachineSet.dump`. b"" is the state before the first command."""
         return cls(*DECODER.decode(data)) if data else cls(FORMAT, 0, 0, 0, [], {}, {})
+
+    def machines_in_use(self) -> set[str]:
+        """Return the names of the machines that a program needs in order to load this state."""
+        return {name for name, data in self.machines.items() if not data.endswith(UNUSED)}
 
 
 class MachineSet:
@@ -176,9 +181,20 @@ class MachineSet:
             next_ms=self.context.next_ms,
             results=[*self.cache.entries.items()],
             announcements=self.versions.known,
-            machines={name: each.save() for name, each in self.machines.items()},
+            machines={name: self.save_machine(name) for name in self.machines},
         )
         return ENCODER.encode(saved)
+
+    def save_machine(self, name: str) -> bytes:
+        """Serialize a machine, and mark it if a program without it would lose nothing.
+
+        Omitting such a machine would give the state another hash than in release 0.8.
+        """
+        machine = self.machines[name]
+        data = machine.save()
+        if is_saved_automatically(machine) and digest_in(data) == digest_in(self.initial[name]):
+            return data + UNUSED
+        return data
 
     def try_dump(self) -> bytes | None:
         """Like `dump`, but log a failure and return None."""
@@ -201,13 +217,11 @@ class MachineSet:
 
     def comparable(self, state: bytes) -> bytes:
         """Return a canonical form of a serialized state, so that equal states give equal bytes."""
-        automatic = [
-            name for name, each in self.machines.items() if type(each).save is Machine.save
-        ]
+        automatic = [name for name, each in self.machines.items() if is_saved_automatically(each)]
         if not automatic:
             return state
         saved = SavedState.decode(state)
-        digests = {name: saved.machines[name][: serialization.DIGEST] for name in automatic}
+        digests = {name: digest_in(saved.machines[name]) for name in automatic}
         return ENCODER.encode(saved._replace(machines=saved.machines | digests))
 
     @deterministic
@@ -217,7 +231,7 @@ class MachineSet:
         Machines that `state` lacks are reset to their initial state, so b"" resets all of them.
         """
         saved = SavedState.decode(state)
-        unknown = saved.machines.keys() - self.machines.keys()
+        unknown = saved.machines_in_use() - self.machines.keys()
         if saved.format != FORMAT or unknown:
             missing = sorted(unknown) or "a newer version of dengine"
             raise FormatError(
@@ -298,6 +312,14 @@ def label(command: bytes) -> str:
         return key.decode()
 
 
+def is_saved_automatically(machine: Machine) -> bool:
+    return type(machine).save is Machine.save
+
+
+def digest_in(automatically_saved: bytes) -> bytes:
+    return automatically_saved[: serialization.DIGEST]
+
+
 def handler_of(machine: Machine, method: Method) -> Handler:
     function: Handler = method.function.__get__(machine)
     if method.decode_result is None:
@@ -313,7 +335,7 @@ def reset(machine: Machine, name: str) -> bytes:
     try:
         known = attachment(machine)
     except TypeError as error:
-        if type(machine).save is not Machine.save:
+        if not is_saved_automatically(machine):
             raise
         raise ConfigError(
             f"{type(machine).__name__} has no save method, and {error}; define "
