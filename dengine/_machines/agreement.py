@@ -32,7 +32,9 @@ if TYPE_CHECKING:
 POLL_S = 0.005  # interval when polling for the runner's progress
 SILENT_S = 1.0  # after this long without an outcome, any node records one
 STUCK_S = 5.0  # after this long, callers stop waiting for a final outcome
-COPY_S = 60.0  # time between two copies of another node's state
+COPY_BYTES_PER_S = 64 << 10  # sets the pause between two copies of another node's state,
+MIN_COPY_S = 1.0  # within these bounds
+MAX_COPY_S = 60.0
 
 log = logging.getLogger("dengine.machines")
 
@@ -65,7 +67,7 @@ class Agreement:
         self.settled = 0  # `runner.settled` after the last step
         self.waited_s = 0.0  # how long it has stayed there, while later commands have run
         self.requested_for = 0  # the command for which we last asked for a state
-        self.requested_at = -COPY_S  # and when, in monotonic time
+        self.requested_at = -MAX_COPY_S  # and when, in monotonic time
 
     def note_progress(self) -> None:
         """Start the wait for an outcome anew, as `runner.settled` has changed."""
@@ -139,7 +141,7 @@ class Agreement:
         """Return whether the runner is stuck too soon after a copy, and has the memory to wait."""
         return (
             self.runner.stuck not in (0, self.requested_for)
-            and time.monotonic() < self.requested_at + COPY_S
+            and time.monotonic() < self.requested_at + pause_after_copy(self.runner.saved_size)
             and not self.runner.has_backlog()
         )
 
@@ -189,3 +191,8 @@ class Agreement:
         if self.caught_up:  # older commands may have run under another program
             with contextlib.suppress(RuntimeError):
                 self.loop.call_soon_threadsafe(send)
+
+
+def pause_after_copy(size: int) -> float:
+    """Return the seconds between two copies of a state, each of which passes through the log."""
+    return min(max(size / COPY_BYTES_PER_S, MIN_COPY_S), MAX_COPY_S)

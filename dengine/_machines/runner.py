@@ -548,6 +548,11 @@ class Runner(MachineSet):
             self.failed = {each: error for each, error in self.failed.items() if each > number}
             self.verdicts.forget(number)
 
+    @property
+    def saved_size(self) -> int:
+        """The size of the log's saved state in bytes."""
+        return 0 if self.base is None else len(self.base.state)
+
     def has_backlog(self) -> bool:
         """Return whether too many commands have piled up since the saved state."""
         backlog = self.machine_log

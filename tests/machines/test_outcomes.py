@@ -193,12 +193,18 @@ def test_broken_node_copies_the_state_rarely_and_recovers(tmp_path, monkeypatch)
                 await bad.take()
             assert logged(tmp_path, b"@request") == 1
             await engines[2].put("keys", "still work")
-            monkeypatch.setattr(agreement, "COPY_S", 0)
+            monkeypatch.setattr(agreement, "MIN_COPY_S", 0)
             await until("it has recovered", lambda: not runner.refusing)
             assert await bad.count() == 4
 
     monkeypatch.setattr(agreement, "SILENT_S", 60)  # the broken node never records first
+    monkeypatch.setattr(agreement, "MIN_COPY_S", 60)
     run(main())
+
+
+@pytest.mark.parametrize(("size", "seconds"), [(0, 1), (64 << 10, 1), (1 << 20, 16), (1 << 30, 60)])
+def test_pause_between_copies_grows_with_the_state(size, seconds):
+    assert agreement.pause_after_copy(size) == seconds
 
 
 @pytest.mark.long
