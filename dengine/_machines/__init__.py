@@ -3,6 +3,7 @@
 base            `Machine`, `command` and `query`, and the encoding of arguments
 serialization   the default `save` and `load`
 command_results results, errors, and the result cache for retries
+sources         hashes of the machines' source files
 versions        negotiation of command versions between nodes
 state           a node's machines and their replicated metadata
 runner          running commands in log order, rollback and saving

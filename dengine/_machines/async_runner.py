@@ -150,16 +150,15 @@ class AsyncRunner:
         )
 
     async def announce(self) -> None:
-        announcement = self.versions.announcement()
         while True:
             try:
                 await self.engine.get()._pin(consistency="linearizable")
                 self.agreement.caught_up = True
                 self.schedule_step()
                 await self.wait_settled(get_machine_log(self.driver).count)
-                if self.versions.known.get(self.node) == announcement:
+                if self.versions.is_announced(self.node):
                     return
-                await self.agreement.send(ANNOUNCE, (self.node, announcement))
+                await self.agreement.send(ANNOUNCE, (self.node, self.versions.announcement()))
             except Error as error:
                 if not isinstance(error, UnavailableError) and error.outcome != "NOT_UPGRADED":
                     return  # the engine is closed

@@ -43,6 +43,7 @@ from typing import (
 import msgspec
 
 from dengine._machines import serialization
+from dengine._machines.sources import note_source
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._model.types import Decode
 from dengine._values import losses
@@ -117,6 +118,10 @@ class Machine:
     must therefore be deterministic: they may use only their arguments, the machine's own state,
     `self.now` and `self.random`.
     """
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        note_source(cls)
 
     @property
     def now(self) -> datetime:

@@ -5,6 +5,8 @@ different state. To catch this, all nodes save their state at the same checkpoin
 hash through the log. If two hashes differ, both nodes replay the commands since the last common
 checkpoint in a child process, and compare intermediate hashes until one command remains. That
 command is reported in an error message.
+
+Nodes that run different programs are not compared, since an added attribute is enough to differ.
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from dengine._digest import blake2b
 from dengine._machines.base import DECODER
 from dengine._machines.state import SAMPLES, STATE, label
+from dengine._machines.versions import Announcement, is_same_program
 from dengine._system import fork
 
 if TYPE_CHECKING:
@@ -30,6 +33,9 @@ SAMPLES_PER_ROUND = 32  # hashes exchanged in each round of the search
 HASH_BYTES = 8
 MAX_INTERVALS = 2  # intervals kept, because other nodes may lag
 MAX_CHECKPOINTS = 8  # checkpoints whose hashes are kept, for the same reason
+OR_DEPLOYMENT = (
+    "or else the nodes run different code, or a deployment changed a command without a new version"
+)
 
 log = logging.getLogger("dengine.machines")
 
@@ -46,6 +52,13 @@ class Interval:
     def last(self) -> int:
         """The number of the last command so far."""
         return self.first + len(self.commands)
+
+
+class Report(NamedTuple):
+    """A node's state at a checkpoint."""
+
+    hash: bytes
+    program: Announcement  # of the program that computed it
 
 
 class Round(NamedTuple):
@@ -78,7 +91,8 @@ class DivergenceDetector:
         self.in_child = in_child
         self.is_single_node = is_single_node
         self.intervals: deque[Interval] = deque(maxlen=MAX_INTERVALS)
-        self.states: dict[int, dict[int, bytes]] = {}  # command number -> node -> hash
+        self.states: dict[int, dict[int, Report]] = {}  # by command number, then by node
+        self.other_programs: dict[int, Announcement] = {}  # by node, once a warning has named it
         self.samples: dict[Round, dict[int, bytes]] = {}  # round -> node -> concatenated hashes
         self.searched: set[Round] = set()  # the rounds that this node has sampled
         self.reported: list[int] = []  # commands already reported as the cause
@@ -95,27 +109,30 @@ class DivergenceDetector:
         interval = Interval(self.runner.number)
         self.intervals.append(interval)
         self.runner.on_command = interval.commands.append
+        is_announced = self.runner.versions.is_announced(self.node)
 
         def saved(state: bytes) -> None:
             interval.state = state
-            self.send(STATE, (self.node, interval.first, digest(self.runner.comparable(state))))
+            if is_announced:  # or the others would attribute the hash to the previous program
+                self.send(STATE, (self.node, interval.first, digest(self.runner.comparable(state))))
 
         if not self.runner.saving:
             self.runner.save(saved)
 
     def compare(self, node: int, number: int, hash: bytes) -> None:
         """Handle a STATE command, and start a search if the hashes differ."""
-        if self.machines_of(node) != self.machines_of(self.node):
-            return  # expected during a rolling upgrade
-        states = self.states.setdefault(number, {})
-        states[node] = hash
-        if self.node in states and self.differ_at(number):
+        program = self.runner.versions.known.get(node, {})
+        self.states.setdefault(number, {})[node] = Report(hash, program)
+        self.warn_of_other_program(node, program)
+        if self.differ_at(number):
             interval = self.interval_of(number)
             if interval is None:
                 log.error(
                     "the state machines of this node and another differ at command %d; the "
-                    "preceding commands are no longer available to find the cause",
+                    "preceding commands are no longer available to find the cause; a command "
+                    "is not deterministic, %s",
                     number,
+                    OR_DEPLOYMENT,
                 )
             elif not self.differ_at(interval.first):  # otherwise an earlier search covered it
                 self.search(interval.first, number)
@@ -132,11 +149,27 @@ class DivergenceDetector:
         return next((each for each in self.intervals if each.first < number <= each.last), None)
 
     def differ_at(self, number: int) -> bool:
-        return len({*self.states.get(number, {}).values()}) > 1
+        """Return whether this node and another with the same program differ at a checkpoint."""
+        states = self.states.get(number, {})
+        own = states.get(self.node)
+        return own is not None and any(
+            each.hash != own.hash and is_same_program(each.program, own.program)
+            for each in states.values()
+        )
 
-    def machines_of(self, node: int) -> set[str]:
-        """Return the names of the machines that the node has announced."""
-        return {command.partition(".")[0] for command in self.runner.versions.known.get(node, ())}
+    def warn_of_other_program(self, node: int, program: Announcement) -> None:
+        versions = self.runner.versions
+        if (
+            self.other_programs.get(node) != program
+            and versions.is_announced(self.node)
+            and not is_same_program(program, versions.known[self.node])
+        ):
+            self.other_programs[node] = program
+            log.warning(
+                "node %d runs another release of the state machines, so its state is not compared "
+                "with this node's until both run the same",
+                node,
+            )
 
     # --------------------------------------------------------------------------- finding the cause
     def search(self, first: int, last: int) -> None:
@@ -187,11 +220,12 @@ class DivergenceDetector:
                 log.error(
                     "the state machines of node %d and node %d differ since command %d, %s; "
                     "it is not deterministic: use only its arguments, self.now and "
-                    "self.random",
+                    "self.random; %s",
                     self.node,
                     other,
                     high,
                     self.label_of(high),
+                    OR_DEPLOYMENT,
                 )
 
     def label_of(self, number: int) -> str:

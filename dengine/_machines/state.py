@@ -21,6 +21,7 @@ from dengine._core.calls.machine_loop import CommandContext
 from dengine._machines import serialization
 from dengine._machines.base import DECODER, ENCODER, Machine, Method, attachment, methods
 from dengine._machines.command_results import MAX_ERROR_CHARS, Entry, ResultCache, Typed, describe
+from dengine._machines.sources import source_hash
 from dengine._machines.verdicts import CONFIRM, OUTCOMES, PIECE, REQUEST, VOTE
 from dengine._machines.versions import ANNOUNCE, Announcement, Versions, key_of
 from dengine._model.interrupts import pass_interrupt
@@ -112,7 +113,8 @@ class MachineSet:
         self.decimal_context = decimal.getcontext().copy()
         self.decimal_settings: object = decimal_settings(self.decimal_context)  # None: changed
         self.cache = ResultCache()
-        self.versions = Versions(self.methods)
+        sources = {name: source_hash(type(machine)) for name, machine in machines.items()}
+        self.versions = Versions(self.methods, sources)
         self.handlers[ANNOUNCE] = self.versions.record, DECODER.decode
         self.ignore_internal_commands()
         self.quick = True  # whether the state can be saved without forking

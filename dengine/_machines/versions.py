@@ -11,16 +11,21 @@ from collections.abc import Iterator, Mapping, Sequence
 from dengine._machines.base import Method
 
 ANNOUNCE = b"@announce"  # internal command: node, result of its `Versions.announcement`
+SOURCE = "@source"
 
-# MACHINE.COMMAND -> its versions, and MACHINE.COMMAND/VERSION -> that version's `Method.shape`.
+# MACHINE.COMMAND -> its versions, MACHINE.COMMAND/VERSION -> that version's `Method.shape`, and
+# since release 0.9, MACHINE.@source -> the hash of its module, if that is known.
 Announcement = Mapping[str, Sequence[int | str]]
 
 
 class Versions:
     """The command versions that each node supports."""
 
-    def __init__(self, methods: Mapping[str, Mapping[str, Method]]) -> None:
+    def __init__(
+        self, methods: Mapping[str, Mapping[str, Method]], sources: Mapping[str, str]
+    ) -> None:
         self.methods = methods  # by machine name, then by method name
+        self.sources = sources  # by machine name; see `source_hash`
         self.known: dict[int, Announcement] = {}  # by node; replicated
         # Command name -> the newest version that all members support, or 0 if one lacks the
         # command. Empty until `agree` is called, and after each announcement.
@@ -41,7 +46,13 @@ class Versions:
             found[f"{machine}.{name}"] = sorted({method.version, *method.older})
             for each in (method, *method.older.values()):
                 found[key_of(machine, name, each.version).decode()] = each.shape
+            if self.sources[machine]:
+                found[f"{machine}.{SOURCE}"] = [self.sources[machine]]
         return found
+
+    def is_announced(self, node: int) -> bool:
+        """Return whether the latest announcement of `node` is that of this program."""
+        return self.known.get(node) == self.announcement()
 
     def record(self, node: int, announcement: Announcement) -> None:
         """Apply an ANNOUNCE command."""
@@ -85,6 +96,16 @@ class Versions:
         self.unknown = unknown  # first, as other threads use it for the keys in `agreed`
         self.agreed = agreed
         return agreed
+
+
+def is_same_program(one: Announcement, other: Announcement) -> bool:
+    """Return whether two announcements have the same machines, and no source hash differs."""
+
+    def machines(announcement: Announcement) -> set[str]:
+        return {key.partition(".")[0] for key in announcement}
+
+    sources = [key for key in one.keys() & other.keys() if key.endswith(SOURCE)]
+    return machines(one) == machines(other) and all(one[key] == other[key] for key in sources)
 
 
 def key_of(machine: str, command: str, version: int) -> bytes:
