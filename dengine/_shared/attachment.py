@@ -22,7 +22,14 @@ from dengine._model.remote_errors import unpack_error
 from dengine._node.datadir import has_node, read_meta
 from dengine._shared.handshake import PROTOCOL, NotListening, Welcome, greet, layout, may_be_busy
 from dengine._shared.launch import REPORT, launch
-from dengine._shared.options import Options, check_agreement, options_of, required
+from dengine._shared.options import (
+    Options,
+    check_agreement,
+    check_source,
+    imported_class,
+    options_of,
+    required,
+)
 from dengine._system.clock import monotonic
 from dengine._system.dirlock import (
     LockTimeout,
@@ -109,6 +116,7 @@ class Attachment(Pool):
         self.process = b""  # the node's process that `node` belongs to
         self.has_connected = False
         self.level = 0  # the cluster version when it met the node's process; 0 before release 0.6
+        self.unchecked_sources: dict[str, str] = {}  # the node's hashes, by import path
         # Not a WeakSet, whose callback is Python code and would swallow Ctrl-C.
         self._links: set[weakref.ref[Link]] = set()
         self.channels: dict[asyncio.AbstractEventLoop, Channel] = {}
@@ -266,6 +274,17 @@ class Attachment(Pool):
         self.level = node.get("level", 0)
         if welcome.process != self.process:  # another thread may have been faster
             self._replace_node(memory, welcome.process)
+        self.unchecked_sources = {
+            options.settings["machines"][name]: source
+            for name, source in node.get("sources", {}).items()
+        }
+        for path in [*self.unchecked_sources]:
+            self.check_source(path)
+
+    def check_source(self, path: str) -> None:
+        """Warn if this process has imported a machine, and the node has other code for it."""
+        if path in self.unchecked_sources and (kind := imported_class(path)) is not None:
+            check_source(self.directory, path, kind, self.unchecked_sources.pop(path, ""))
 
     def _replace_node(self, memory: NodeMemory, process: bytes = b"") -> None:
         old = self.node

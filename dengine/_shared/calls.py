@@ -63,6 +63,7 @@ def machine_class(
         module, _, attribute = paths[name].partition(":")
         with suppress(ImportError, AttributeError):  # then only the node knows the types
             kind = getattr(importlib.import_module(module), attribute)
+    attachment.check_source(paths[name])
     return kind
 
 

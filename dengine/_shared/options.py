@@ -6,6 +6,7 @@ import logging
 import os
 import sys
 from collections.abc import Iterator, Mapping
+from functools import cache
 from typing import Any, NamedTuple
 
 from dengine import config as configuration
@@ -169,3 +170,28 @@ def check_agreement(directory: str, wanted: Mapping[str, object], running: Optio
                 "in all processes first"
             )
         log.warning("%s; %s", problem, TO_CHANGE)
+
+
+def imported_class(path: str) -> type | None:
+    """Return the class for "module:Class" if this process has imported it."""
+    module, _, name = path.partition(":")
+    found = getattr(sys.modules.get(module), name, None)
+    return found if isinstance(found, type) else None
+
+
+def check_source(directory: str, path: str, kind: type, running: str) -> None:
+    """Warn if the source hash of a machine's class differs from that in the running node."""
+    from dengine._machines.sources import source_hash  # lazy: rarely needed
+
+    if running and source_hash(kind) not in ("", running):
+        warn_of_other_code(directory, path, running)
+
+
+@cache
+def warn_of_other_code(directory: str, path: str, _running: str) -> None:
+    log.warning(
+        "the node of %s runs other code for the state machine %s than this process has imported; "
+        "to load new code, close the store in all processes, or restart `dengine serve`",
+        printable(directory),
+        path,
+    )

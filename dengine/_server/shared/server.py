@@ -72,6 +72,7 @@ class SharedServer(ServerState):
             "served": on_last_close is None,
             "pins_with_reads": True,
             "layout": layout(),
+            "sources": {} if runner is None else runner.versions.sources,
         }
         assert node.driver.snapshots.on_snapshot is not None  # set by its Directory
         self._start_snapshot = node.driver.snapshots.on_snapshot
