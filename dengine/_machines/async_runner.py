@@ -99,6 +99,7 @@ class AsyncRunner:
         self.waiting: dict[asyncio.Future[object], tuple[int, bool]] = {}  # see `wait_settled`
         self.pending_calls: dict[int, PendingCall] = {}  # by their future's id; see `in_loop`
         self.refusing = False  # the runner is stuck, and will be for a while
+        self.has_caught_up = False  # it has run all committed commands, at some time
         self.scheduled = False  # a call to `step` is pending
         self.ended = False  # the engine was closed, or its node has stopped
         self.is_state_final = False  # the machines' loop has noticed that, so no command is running
@@ -156,6 +157,7 @@ class AsyncRunner:
                 self.agreement.caught_up = True
                 self.schedule_step()
                 await self.wait_settled(get_machine_log(self.driver).count)
+                self.has_caught_up = True
                 if self.versions.is_announced(self.node):
                     return
                 await self.agreement.send(ANNOUNCE, (self.node, self.versions.announcement()))

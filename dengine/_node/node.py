@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import random
 import re
 from typing import TYPE_CHECKING, Protocol
@@ -56,12 +57,15 @@ MAX_PENDING = 64  # maximum connections that have not completed the handshake
 CHANGE_S = 10.0  # timeout for committing a membership change
 BIND_S = 2.0  # for a running learner to connect, once the wait before dialling it is over
 LISTEN_RETRY_S = 5.0  # retry delay after failing to bind the peer port
+CATCH_UP_S = 10.0  # how long a node that has started waits for its state machines to be ready
 TLS_RELOAD_S = 10.0  # interval between checks for changed TLS files
 NUMBER = re.compile(r"\d+")  # masks indexes and ports, so that repeats of a warning match
 
 
 class Machines(Protocol):
     """The interface of the application's state machines that a node uses."""
+
+    has_caught_up: bool  # they have run all committed commands, at some time since the start
 
     def attach(self, driver: Driver) -> None: ...
     async def save(self) -> None: ...
@@ -124,6 +128,7 @@ class Node:
                 raise
         self.driver.core.memory.on_warning = self.driver.core.warnings.append
         self._machines = machines
+        self._catch_up_until = math.inf  # in the time of the loop
         self._warned_of_version = False
         self._empty_checks = 0
         if machines is not None:
@@ -166,6 +171,7 @@ class Node:
         while status.is_starting(self.driver):  # noqa: ASYNC110 - timers and workers run the steps
             await asyncio.sleep(0.001)
         self.directory.serving = True
+        self._catch_up_until = self.loop.time() + CATCH_UP_S
         self._update_downtime()
 
     async def _listen(self) -> None:
@@ -659,7 +665,16 @@ class Node:
         """Return whether this node can serve reads with its default read policy."""
         if self.config.raft.read_consistency.default_policy == "EventualRead":
             return self.driver.core.failed is None and not self.driver.core.is_empty
+        if self._waits_for_machines():  # a rollout must notice a program that cannot run the log
+            return False
         return self.driver.core.unavailable is None and (self.is_primary() or self.is_replica())
+
+    def _waits_for_machines(self) -> bool:
+        return (
+            self._machines is not None
+            and not self._machines.has_caught_up
+            and self.loop.time() < self._catch_up_until
+        )
 
     def status(self) -> NodeStatus:
         """Return the data for /health."""
