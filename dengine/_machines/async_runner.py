@@ -159,6 +159,7 @@ class AsyncRunner:
                 await self.wait_settled(get_machine_log(self.driver).count)
                 self.has_caught_up = True
                 if self.versions.is_announced(self.node):
+                    self.runner.stop_checking_fields()
                     return
                 await self.agreement.send(ANNOUNCE, (self.node, self.versions.announcement()))
             except Error as error:

@@ -268,6 +268,7 @@ class Method:
         self.models = [*filter(is_model, types_in(tuple.__class_getitem__(declared)))]
         self.fields = {field.encode_name for each in records for field in each.fields}
         self.fields |= {name for each in self.models for name in each.model_fields}
+        self.has_arrays = any(getattr(each, "array_like", False) for each in records)
         self.is_untyped = any(map(is_untyped, declared))
         self.calls_to_watch = WATCHED_CALLS if self.changes and self.is_untyped else 0
         logged = self.with_defaults(kinds) if self.defaults else self.kinds
@@ -363,9 +364,18 @@ class Method:
         """Raise ValueError if decoding dropped a field, such as one added by a subclass."""
         if not self.fields:
             return
-        names = {*dropped(builtins(given), builtins(decoded))}
-        if names and (names := names.difference(*map(unencoded_fields, within(decoded)))):
+        if names := missing_fields(builtins(given), builtins(decoded), decoded):
             raise ValueError(f"the annotated type has no field {min(names)}")
+
+    def fields_dropped_from(self, data: bytes) -> set[str]:
+        """Return the fields of a logged call that this program's types lack."""
+        with ignoring(Exception):  # a validator may raise anything; the call itself reports that
+            decoded = self.decode_logged(data)
+            if (kept := ENCODER.encode(decoded)) != data:
+                given, kept = DECODER.decode(data), DECODER.decode(kept)
+                positions = cut_off(given, kept) if self.has_arrays else ()
+                return {*missing_fields(given, kept, decoded), *positions}
+        return set()
 
     def without(self, unknown: Collection[str], decoded: Sequence[object]) -> bytes:
         """Encode the arguments for older programs. Raise ValueError if they would lose data."""
@@ -663,6 +673,24 @@ def changes_when_decoded(key: object) -> bool:
         return isinstance(key, (tuple, frozenset)) and any(map(changes_when_decoded, key))
     again = msgspec.convert(builtins(key), type(key), str_keys=True, dec_hook=decode_model)
     return bool(again != key and builtins(again) != builtins(key))
+
+
+def missing_fields(given: object, kept: object, decoded: object) -> set[str]:
+    """Return the fields of plain `given` that `decoded`, whose plain form is `kept`, lacks."""
+    names = {*dropped(given, kept)}
+    return names and names.difference(*map(unencoded_fields, within(decoded)))
+
+
+def cut_off(given: object, kept: object) -> Iterator[str]:
+    """Describe the items that `kept` lacks, as when a struct with `array_like` loses a field."""
+    if isinstance(given, dict) and isinstance(kept, dict):
+        for name in given.keys() & kept.keys():
+            yield from cut_off(given[name], kept[name])
+    elif isinstance(given, list) and isinstance(kept, list):
+        if len(given) > len(kept):
+            yield f"at position {len(kept)}"
+        for pair in zip(given, kept, strict=False):
+            yield from cut_off(*pair)
 
 
 def dropped(given: object, kept: object) -> Iterator[str]:

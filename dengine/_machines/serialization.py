@@ -13,8 +13,9 @@ import pickle
 import re
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable, Collection
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from copy import copy as shallow_copy
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
@@ -41,6 +42,7 @@ Values = dict[str, Any]  # the saved fields of a record, by name
 MakeDefault = Callable[[Values], object]  # makes a field's default from the other fields
 
 log = logging.getLogger("dengine.machines")
+dropped_fields: ContextVar[set[str] | None] = ContextVar("dropped_fields", default=None)
 
 PROTOCOL = 5
 DIGEST = 8  # size of the leading hash, which is equal for equal data even if the pickles differ
@@ -181,7 +183,7 @@ def restore(kind: type, values: Values) -> Any:
     names = field_names(kind)
     if names is None:
         raise TypeError(f"{kind} has no fields")
-    values = dict(values)
+    saved, values = values, dict(values)
     unset = [name for name in values.pop(UNSET, ()) if name in names and name not in values]
     values |= dict.fromkeys(unset)
     instance: object
@@ -196,7 +198,33 @@ def restore(kind: type, values: Values) -> Any:
             delattr(instance, name)
         else:
             object.__delattr__(instance, name)  # also if it is frozen
+    note_dropped_fields(instance, saved)
     return instance
+
+
+@contextmanager
+def collecting_dropped_fields() -> Iterator[set[str]]:
+    """Collect, as Class.field, the saved fields for which the loaded objects have no place."""
+    found: set[str] = set()
+    token = dropped_fields.set(found)
+    try:
+        yield found
+    finally:
+        dropped_fields.reset(token)
+
+
+def note_dropped_fields(instance: object, saved: Values) -> None:
+    kind: type = type(instance)
+    names = saved.keys() - (field_names(kind) or ())
+    if not names or (found := dropped_fields.get()) is None:
+        return
+    if MODEL in names:
+        _given, extra, private = saved[MODEL]
+        names.update(extra or (), private or ())
+    for place in ("__dict__", "__pydantic_extra__", "__pydantic_private__"):
+        names.difference_update(getattr(instance, place, None) or ())
+    names.difference_update((MODEL, UNSET), field_names(kind) or ())
+    found.update(f"{kind.__name__}.{name}" for name in names)
 
 
 def is_dataclass_or_attrs(kind: type) -> bool:

@@ -12,7 +12,7 @@ import time
 import traceback
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import wraps
+from functools import partial, wraps
 from operator import attrgetter
 from reprlib import repr as shortened
 from typing import Any, NamedTuple, TypeVar, cast
@@ -23,12 +23,13 @@ from dengine._machines.base import DECODER, ENCODER, Machine, Method, attachment
 from dengine._machines.command_results import MAX_ERROR_CHARS, Entry, ResultCache, Typed, describe
 from dengine._machines.sources import source_hash
 from dengine._machines.verdicts import CONFIRM, OUTCOMES, PIECE, REQUEST, VOTE
-from dengine._machines.versions import ANNOUNCE, Announcement, Versions, key_of
+from dengine._machines.versions import ANNOUNCE, Announcement, Versions, runnable_commands
 from dengine._model.interrupts import pass_interrupt
 from dengine.errors import ConfigError, FormatError, Refused, RequestError
 
 QUICK_BYTES = 1 << 20  # a loaded state below this size is assumed to be quick to save
 SAVE_RETRY_S = 10.0  # delay after a failed save
+MAX_DROPPED_FIELDS = 1000  # that get a warning; the extra fields of a model can have any name
 FORMAT = 1  # of `SavedState`
 UNUSED = b"\0initial"  # follows an automatically saved initial state; `Machine.load` ignores it
 
@@ -91,6 +92,29 @@ class SavedState(NamedTuple):
         return {name for name, data in self.machines.items() if not data.endswith(UNUSED)}
 
 
+class DroppedFields:
+    """Warns once for each field that another release has stored, and this program lacks."""
+
+    def __init__(self) -> None:
+        self.reported: set[tuple[str, str]] = set()
+
+    def decode(self, machine: str, method: Method, data: bytes) -> Sequence[object]:
+        """Decode the arguments of a logged command."""
+        for field in method.fields_dropped_from(data):
+            self.warn(field, f"logged calls of {machine}.{method.name}")
+        return method.decode(data)
+
+    def warn(self, field: str, place: str) -> None:
+        if (field, place) not in self.reported and len(self.reported) < MAX_DROPPED_FIELDS:
+            self.reported.add((field, place))
+            log.warning(
+                "this program lacks the field %s, and drops it from %s; unless you removed it on "
+                "purpose, return to the release that has it",
+                field,
+                place,
+            )
+
+
 class MachineSet:
     """An application's state machines and the metadata replicated with them. Not thread-safe."""
 
@@ -104,12 +128,11 @@ class MachineSet:
             raise ConfigError(
                 "the same machine object is registered under two names; create one object per name"
             )
-        self.handlers: dict[bytes, tuple[Handler, DecodeArguments]] = {}  # by command key
-        for name, machine in machines.items():
+        for machine in machines.values():
             attachment(machine).context = self.context
-            for method in self.methods[name].values():
-                if method.changes:
-                    self.add_handlers(name, method)
+        self.dropped = DroppedFields()
+        self.handlers: dict[bytes, tuple[Handler, DecodeArguments]] = {}  # by command key
+        self.add_handlers(check_fields=True)
         self.decimal_context = decimal.getcontext().copy()
         self.decimal_settings: object = decimal_settings(self.decimal_context)  # None: changed
         self.cache = ResultCache()
@@ -127,12 +150,16 @@ class MachineSet:
         for key in (STATE, SAMPLES, OUTCOMES, VOTE, CONFIRM, REQUEST, PIECE):
             self.handlers[key] = ignore, lambda _: ()
 
-    def add_handlers(self, machine: str, command: Method) -> None:
-        """Register each version of a command under its current and former names."""
-        for each in (command, *command.older.values()):
-            handler = handler_of(self.machines[machine], each)
-            for name in (command.name, *command.formerly):
-                self.handlers[key_of(machine, name, each.version)] = handler, each.decode
+    def add_handlers(self, check_fields: bool) -> None:
+        for key, machine, method in runnable_commands(self.methods):
+            decode: DecodeArguments = method.decode
+            if check_fields and method.fields:
+                decode = partial(self.dropped.decode, machine, method)
+            self.handlers[key] = handler_of(self.machines[machine], method), decode
+
+    def stop_checking_fields(self) -> None:
+        """Call this once new commands use only fields that this program has. The check is slow."""
+        self.add_handlers(check_fields=False)
 
     @property
     def number(self) -> int:
@@ -248,7 +275,8 @@ class MachineSet:
         self.cache.load(saved.results)
         for name, machine in self.machines.items():
             try:
-                machine.load(saved.machines.get(name, self.initial[name]))
+                with serialization.collecting_dropped_fields() as fields:
+                    machine.load(saved.machines.get(name, self.initial[name]))
             except (Exception, SystemExit) as error:
                 pass_interrupt(error)
                 raise FormatError(
@@ -256,6 +284,8 @@ class MachineSet:
                     f"{describe(error)}; the data is intact; run a program that can "
                     "load it"
                 ) from error
+            for field in sorted(fields):
+                self.dropped.warn(field, f"the saved state of {name}")
         self.quick = len(state) < QUICK_BYTES
 
     # ------------------------------------------------------------------------------------ commands

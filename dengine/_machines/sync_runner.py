@@ -56,6 +56,7 @@ class ThreadRunner:
     def begin(self, store: LocalStore) -> None:
         """Finish replaying the log. Every later command has a caller that waits for its result."""
         self.run_until(0, store)
+        self.runner.stop_checking_fields()
         self.awaited = range(self.runner.number + 1, sys.maxsize)
 
     def close(self) -> None:

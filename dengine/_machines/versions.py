@@ -98,6 +98,17 @@ class Versions:
         return agreed
 
 
+def runnable_commands(
+    methods: Mapping[str, Mapping[str, Method]],
+) -> Iterator[tuple[bytes, str, Method]]:
+    """Yield (key, machine name, method) for all versions of all commands, under all their names."""
+    for machine, found in methods.items():
+        for command in (each for each in found.values() if each.changes):
+            for name in (command.name, *command.formerly):
+                for each in (command, *command.older.values()):
+                    yield key_of(machine, name, each.version), machine, each
+
+
 def is_same_program(one: Announcement, other: Announcement) -> bool:
     """Return whether two announcements have the same machines, and no source hash differs."""
 
