@@ -47,7 +47,7 @@ class Agreement:
     """
 
     driver: Driver  # set once the node is open
-    node: int  # this node's ID; set once it serves
+    node: int  # this node's ID; set at the same time
 
     def __init__(
         self,
@@ -62,6 +62,7 @@ class Agreement:
         self.append_quietly = append_quietly
         self.caught_up = False  # the node has seen the whole log since it started
         self.transfer: asyncio.Task[None] | None = None  # sends our state to another node
+        self.waited_for: set[tuple[int, int]] = set()  # requests; see `let_others_answer`
         self.sent: tuple[int, int] | None = None  # (`confirmed`, `resets`) at the last record
         self.full = False  # that record was rejected for lack of space
         self.settled = 0  # `runner.settled` after the last step
@@ -109,7 +110,10 @@ class Agreement:
         if is_current and verdicts.requests and self.transfer is None:
             oldest_request = min(verdicts.requests.values())
             if oldest_request <= runner.settled:
-                self.transfer = self.loop.create_task(self.send_state())
+                is_unanswered = not self.waited_for.isdisjoint(verdicts.requests.items())
+                may_send = is_unanswered or not runner.keeps_commands()
+                work = self.send_state() if may_send else self.let_others_answer()
+                self.transfer = self.loop.create_task(work)
 
     def vote(self, is_current: bool, awaited: bool, overdue: bool) -> bytes | None:
         """Return this node's vote if one is due. Votes stand in for outcomes in older clusters."""
@@ -158,6 +162,16 @@ class Agreement:
             self.requested_at = now
             log.error("%s; waiting for the state of another node", runner.mismatch())
             self.report(REQUEST, (self.node, runner.stuck))
+
+    async def let_others_answer(self) -> None:
+        """Delay the pending requests, as this node's state lacks fields that the others have."""
+        requests = {*self.runner.verdicts.requests.items()}
+        try:
+            await asyncio.sleep(STUCK_S)
+            self.waited_for = requests
+        finally:
+            self.transfer = None
+            self.runner.wake()
 
     async def send_state(self) -> None:
         runner = self.runner

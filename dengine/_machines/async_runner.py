@@ -27,7 +27,7 @@ from dengine._core.calls.machines import (
     propose_quietly,
     stop_node,
 )
-from dengine._core.node.status import has_writes
+from dengine._core.node.status import has_writes, report
 from dengine._machines.agreement import POLL_S, STUCK_S, Agreement
 from dengine._machines.base import Machine, Method
 from dengine._machines.command_results import outcome_unknown, run_query
@@ -100,6 +100,7 @@ class AsyncRunner:
         self.pending_calls: dict[int, PendingCall] = {}  # by their future's id; see `in_loop`
         self.refusing = False  # the runner is stuck, and will be for a while
         self.has_caught_up = False  # it has run all committed commands, at some time
+        self.last_save_through = 0  # see `needs_snapshot`
         self.scheduled = False  # a call to `step` is pending
         self.ended = False  # the engine was closed, or its node has stopped
         self.is_state_final = False  # the machines' loop has noticed that, so no command is running
@@ -115,6 +116,10 @@ class AsyncRunner:
     # ---------------------------------------------------------------------------------- life cycle
     def attach(self, driver: Driver) -> None:
         self.driver = self.agreement.driver = driver
+        node = report(driver)["node_id"]
+        self.node = self.agreement.node = self.runner.downgrade.node = node
+        self.runner.peers = lambda: [each for each in members(driver) if each != node]
+        self.loaded_count = get_machine_log(driver).count  # the last command in the snapshot
         attach_runner(driver, self.on_commands)
 
     async def replay(self, engine: EngineBase) -> None:
@@ -135,16 +140,14 @@ class AsyncRunner:
             if self.runner.stuck:
                 raise self.runner.replay_error()
 
-    def start(self, engine: EngineBase, node: int) -> None:
+    def start(self, engine: EngineBase) -> None:
         """Announce this program's commands and start comparing states, once the node serves."""
         driver = self.driver
         self.engine.reference = weakref.ref(engine)
-        self.node = self.agreement.node = node
-        self.runner.peers = lambda: [each for each in members(driver) if each != node]
         self.announcing = asyncio.ensure_future(self.announce())
         self.detector = DivergenceDetector(
             self.runner,
-            node,
+            self.node,
             self.agreement.report,
             partial(run_in_child, self.loop),
             is_single_node=lambda: len(members(driver)) < 2,
@@ -157,7 +160,7 @@ class AsyncRunner:
                 self.agreement.caught_up = True
                 self.schedule_step()
                 await self.wait_settled(get_machine_log(self.driver).count)
-                self.has_caught_up = True
+                self.note_caught_up()
                 if self.versions.is_announced(self.node):
                     self.runner.stop_checking_fields()
                     return
@@ -167,13 +170,35 @@ class AsyncRunner:
                     return  # the engine is closed
                 await asyncio.sleep(ANNOUNCE_RETRY_S)
 
+    def note_caught_up(self) -> None:
+        runner = self.runner
+        if runner.downgrade.announced_at <= self.loaded_count:  # the snapshot has kept commands
+            runner.save_through = max(runner.save_through, runner.downgrade.announced_at)
+        self.has_caught_up = True
+        self.schedule_step()
+
+    def needs_snapshot(self) -> bool:
+        """Return True once when a snapshot has kept commands that it need not keep any more.
+
+        Called in the node's thread.
+        """
+        number = self.runner.save_through
+        if not self.last_save_through < number <= get_machine_log(self.driver).state_number:
+            return False
+        self.last_save_through = number
+        return True
+
     async def save(self) -> None:
         """Replace the commands so far by the saved state, so that a snapshot can omit them."""
 
         def begin() -> int:
+            """Return the last command of the state to wait for."""
             self.step()
             if not (self.runner.saving or self.runner.stuck or self.ended or self.error):
                 self.runner.save()
+            if self.runner.keeps_commands():
+                self.runner.save_through = self.runner.number
+                return 0
             return self.runner.number
 
         try:
@@ -284,6 +309,8 @@ class AsyncRunner:
             if agreement.settled != runner.settled:
                 agreement.note_progress()
             self.wake_waiters()
+            if self.has_caught_up and (runner.downgrade.lost or runner.downgrade.reported):
+                runner.downgrade.report(runner.peers())
             if agreement.caught_up:
                 agreement.participate(bool(self.results or self.waiting), self.is_own)
         except Exception as error:

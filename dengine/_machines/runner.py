@@ -109,6 +109,7 @@ class Runner(MachineSet):
         self.base: Save | None = None  # the log's saved state
         self.saves: list[Save] = []  # the oldest and newest states that have not replaced it yet
         self.saved_bytes = SAVED_BYTES
+        self.save_through = 0  # the state after this command must be saved as soon as it may be
         self.saving = False  # a child process is saving the state
         self.child: fork.Child | None = None
         self.finished_saves: list[SaveResult] = []  # appended to by another thread
@@ -204,12 +205,11 @@ class Runner(MachineSet):
             self.restart(machine_log)
         self.read_verdicts(machine_log)  # the commands may have taken long
         self.compact()
-        if (
+        is_save_due = (
             machine_log.size > max(self.saved_bytes, 2 * len(machine_log.state))
-            and not self.saving
-            and not self.saves
-            and time.monotonic() > self.next_save_at
-        ):
+            or machine_log.state_number < self.save_through <= self.number
+        )
+        if is_save_due and not (self.saving or self.saves) and time.monotonic() > self.next_save_at:
             self.save()
         return (
             self.position < len(self.batch)
@@ -543,10 +543,19 @@ class Runner(MachineSet):
         """Replace queued commands by a saved state, once all outcomes in that state are final."""
         while self.saves and (number := self.saves[0].number) <= self.settled:
             assert self.machine_log is not None
+            if self.keeps_commands():
+                if not self.has_backlog():
+                    return
+                self.downgrade.give_up(self.peers())
+            self.downgrade.forget()
             self.base = self.saves.pop(0)
             self.machine_log.checkpoint(number, self.base.state)
             self.failed = {each: error for each, error in self.failed.items() if each > number}
             self.verdicts.forget(number)
+
+    def keeps_commands(self) -> bool:
+        """Return whether this program's state must not replace the saved one (see downgrade.py)."""
+        return bool(self.downgrade.lost and self.downgrade.parts_in_use(self.peers()))
 
     @property
     def saved_size(self) -> int:

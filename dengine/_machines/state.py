@@ -21,6 +21,7 @@ from dengine._core.calls.machine_loop import CommandContext
 from dengine._machines import serialization
 from dengine._machines.base import DECODER, ENCODER, Machine, Method, attachment, methods
 from dengine._machines.command_results import MAX_ERROR_CHARS, Entry, ResultCache, Typed, describe
+from dengine._machines.downgrade import Downgrade
 from dengine._machines.sources import source_hash
 from dengine._machines.verdicts import CONFIRM, OUTCOMES, PIECE, REQUEST, VOTE
 from dengine._machines.versions import ANNOUNCE, Announcement, Versions, runnable_commands
@@ -138,7 +139,8 @@ class MachineSet:
         self.cache = ResultCache()
         sources = {name: source_hash(type(machine)) for name, machine in machines.items()}
         self.versions = Versions(self.methods, sources)
-        self.handlers[ANNOUNCE] = self.versions.record, DECODER.decode
+        self.downgrade = Downgrade(self.versions, self.context)
+        self.handlers[ANNOUNCE] = self.downgrade.record, DECODER.decode
         self.ignore_internal_commands()
         self.quick = True  # whether the state can be saved without forking
         self.save_error = ""  # why the last save failed; empty after a success
@@ -273,6 +275,7 @@ class MachineSet:
         self.context.next_ms = saved.next_ms
         self.versions.load(saved.announcements)
         self.cache.load(saved.results)
+        self.downgrade.update()
         for name, machine in self.machines.items():
             try:
                 with serialization.collecting_dropped_fields() as fields:
@@ -286,6 +289,8 @@ class MachineSet:
                 ) from error
             for field in sorted(fields):
                 self.dropped.warn(field, f"the saved state of {name}")
+            if fields:  # a peer's state need not show what this node once announced
+                self.downgrade.update(compare_with_peers=True)
         self.quick = len(state) < QUICK_BYTES
 
     # ------------------------------------------------------------------------------------ commands

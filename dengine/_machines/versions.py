@@ -122,3 +122,8 @@ def is_same_program(one: Announcement, other: Announcement) -> bool:
 def key_of(machine: str, command: str, version: int) -> bytes:
     """Return the key that identifies a version of a command in the log."""
     return f"{machine}.{command}/{version}".encode()
+
+
+def is_command_key(key: str) -> bool:
+    """Return whether a key of an announcement is a result of `key_of`."""
+    return key.rpartition("/")[2].isdecimal()

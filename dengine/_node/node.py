@@ -69,6 +69,7 @@ class Machines(Protocol):
 
     def attach(self, driver: Driver) -> None: ...
     async def save(self) -> None: ...
+    def needs_snapshot(self) -> bool: ...
 
 
 class Node:
@@ -260,6 +261,8 @@ class Node:
         ):
             self._warned_of_version = True
             log.warning("%s", warning)
+        if self._machines is not None and self._machines.needs_snapshot():
+            control.request_snapshot(self.driver)
         self._warn_if_empty()
         self._update_downtime()
 

@@ -235,7 +235,7 @@ class Service:
         limit = connection_limit(self.config.http.max_connections)
         max_watches = watch_limit(self.config.watch.max_connections, limit)
         if self.runner is not None:
-            self.runner.start(engine, self.config.cluster.node_id)
+            self.runner.start(engine)
         admission = create_admission(remote, self.node, self.config)
         guard = None if admission is None else admission.guard
         self.node.driver.requests.value_bytes = self.config.limits.value_bytes

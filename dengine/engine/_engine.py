@@ -212,9 +212,8 @@ class Engine(EngineBase, BaseEngine):
                 self._engine_thread.machines = self._runner
             await self._engine_thread.start(self._own_thread)
             if self._runner is not None:
-                assert self._node is not None
                 await self._runner.replay(self)
-                self._runner.start(self, self._node.id)
+                self._runner.start(self)
         except BaseException:  # failed or cancelled
             await self.close()
             raise

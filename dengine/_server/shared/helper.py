@@ -147,7 +147,7 @@ class Helper:
             await asyncio.wrap_future(
                 asyncio.run_coroutine_threadsafe(self.runner.replay(self.engine), self.runner.loop)
             )
-            self.runner.start(self.engine, node.id)
+            self.runner.start(self.engine)
         host = "localhost" if self.options.health is None else self.options.health[0]
         if config.access.required or self.options.health is not None:
             self.admission = create_admission(self.engine, node, config, host)
