@@ -219,6 +219,6 @@ def read_only() -> RequestError:
 def without_machines(directory: str) -> FormatError:
     """Return the error for opening state machine data without any state machines."""
     return FormatError(
-        f"{directory} contains state machine data, but this program has none "
-        "registered; open it with the program that defines the cluster's machines"
+        f"{directory} contains state machine data, but this program defines none; the data is "
+        "intact; open it with the program that defines the cluster's state machines"
     )

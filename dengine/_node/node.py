@@ -13,13 +13,13 @@ import random
 import re
 from typing import TYPE_CHECKING, Protocol
 
-from dengine._core.calls.machines import get_machine_log
 from dengine._core.node import change, control, status
 from dengine._core.node.peer import Peer
 from dengine._node import ports, resolver
 from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
 from dengine._node.diagnostics import Diagnostics, opening
 from dengine._node.join import identify
+from dengine._node.no_machines import run_without_machines
 from dengine._node.sole_member import QueryOnlyPeer, SoleMember
 from dengine._node.transport import HANDSHAKE_S, dial, listen
 from dengine._security.tls import hosts_in, identity_of, is_for, is_of_node
@@ -33,7 +33,6 @@ from dengine.errors import (
     RequestError,
     StorageError,
     UnavailableError,
-    without_machines,
 )
 from dengine.version import VERSION
 
@@ -124,6 +123,10 @@ class Node:
                 self.driver = self.directory.open_driver(
                     setup_of(config, from_directory=from_directory, to_join=to_join)
                 )
+                if machines is None:
+                    run_without_machines(self.driver, config.cluster.db_root_dir)
+                else:
+                    machines.attach(self.driver)
             except BaseException:
                 self.directory.close()
                 raise
@@ -132,11 +135,6 @@ class Node:
         self._catch_up_until = math.inf  # in the time of the loop
         self._warned_of_version = False
         self._empty_checks = 0
-        if machines is not None:
-            machines.attach(self.driver)
-        elif get_machine_log(self.driver).count:
-            self.directory.close()
-            raise without_machines(config.cluster.db_root_dir)
         self._configured = {m.id: m.address for m in config.cluster.initial_cluster}  # settings
         self.id = status.report(self.driver)["node_id"]
 

@@ -16,7 +16,6 @@ from dengine import config as configuration
 from dengine._api._sync import Database
 from dengine._api.docstrings import copy_docstrings
 from dengine._core.calls import leases
-from dengine._core.calls.machines import get_machine_log
 from dengine._core.calls.store import LocalStore
 from dengine._core.calls.watch import ThreadWatcher
 from dengine._core.node import control, status
@@ -24,6 +23,7 @@ from dengine._local.ranges import Range
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import Bytes, Consistency, Item, Page, item_of, public
 from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
+from dengine._node.no_machines import run_without_machines
 from dengine._recipes.backend import MachineCalls, QueuePosition, WatchedKeys
 from dengine._recipes.interfaces import MachineProxy, Watch
 from dengine._recipes.leases import Renewer
@@ -35,7 +35,6 @@ from dengine.errors import (
     LockedError,
     RequestError,
     StorageError,
-    without_machines,
 )
 from dengine.store._base import BaseStore
 from dengine.store._ticker import Ticker
@@ -87,8 +86,8 @@ class Store(LocalStore, BaseStore):
 
                 runner = ThreadRunner(machines)
                 runner.attach(driver)
-            elif get_machine_log(driver).count:
-                raise without_machines(settings.cluster.db_root_dir)
+            else:
+                run_without_machines(driver, settings.cluster.db_root_dir)
             control.start(driver, -1)
             self = super().__new__(cls)
             self._ticker = None

@@ -21,6 +21,9 @@ class StopReason(IntEnum):
 def settled_number(command: bytes) -> int | None:
     """Return the settled number in a command, or None if it predates cluster version 3."""
 
+def is_internal(command: bytes) -> bool:
+    """Return whether a command is one of dengine's own, and not one of a state machine."""
+
 def look_ahead(log: MachineLog, verdicts: Any) -> None:
     """Feed `verdicts` (_machines/verdicts.py) the commands that it has not read yet."""
 

@@ -57,7 +57,7 @@ cpdef object settled_number(bytes command):
     return number
 
 
-cdef inline bint is_internal(bytes command) noexcept:
+cpdef bint is_internal(bytes command) noexcept:
     """A machine's name may begin with @ too, but the keys of its commands end with /VERSION."""
     cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(command)
     return p[1] == c'@' and memchr(p + 1, c'/', p[0]) == NULL

@@ -54,6 +54,9 @@ def attach_runner(driver: Driver, on_commands: Callable[[], object]) -> None:
 def stop_node(driver: Driver, error: BaseException) -> None:
     """Stop the node because its state machines cannot follow the other nodes. Thread-safe."""
 
+def stop(driver: Driver, error: BaseException) -> None:
+    """Like `stop_node`, in the thread of the node."""
+
 def get_machine_log(driver: Driver) -> MachineLog:
     """Return the command log. The object is replaced when the node installs a leader's snapshot."""
 
