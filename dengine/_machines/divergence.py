@@ -34,7 +34,8 @@ HASH_BYTES = 8
 MAX_INTERVALS = 2  # intervals kept, because other nodes may lag
 MAX_CHECKPOINTS = 8  # checkpoints whose hashes are kept, for the same reason
 OR_DEPLOYMENT = (
-    "or else the nodes run different code, or a deployment changed a command without a new version"
+    "a deployment can also cause this, if it changed another module, changed a command without a "
+    "new version, or left an attribute or field on only some nodes"
 )
 
 log = logging.getLogger("dengine.machines")
@@ -127,13 +128,7 @@ class DivergenceDetector:
         if self.differ_at(number):
             interval = self.interval_of(number)
             if interval is None:
-                log.error(
-                    "the state machines of this node and another differ at command %d; the "
-                    "preceding commands are no longer available to find the cause; a command "
-                    "is not deterministic, %s",
-                    number,
-                    OR_DEPLOYMENT,
-                )
+                report_unknown_cause(number)
             elif not self.differ_at(interval.first):  # otherwise an earlier search covered it
                 self.search(interval.first, number)
         if len(self.states) > MAX_CHECKPOINTS:
@@ -150,12 +145,14 @@ class DivergenceDetector:
 
     def differ_at(self, number: int) -> bool:
         """Return whether this node and another with the same program differ at a checkpoint."""
+        return len({self.states[number][node].hash for node in self.comparable_nodes(number)}) > 1
+
+    def comparable_nodes(self, number: int) -> list[int]:
+        """Return the nodes that have reported a checkpoint with the same program as this node."""
         states = self.states.get(number, {})
-        own = states.get(self.node)
-        return own is not None and any(
-            each.hash != own.hash and is_same_program(each.program, own.program)
-            for each in states.values()
-        )
+        if (own := states.get(self.node)) is None:
+            return []
+        return [node for node, each in states.items() if is_same_program(each.program, own.program)]
 
     def warn_of_other_program(self, node: int, program: Announcement) -> None:
         versions = self.runner.versions
@@ -217,22 +214,38 @@ class DivergenceDetector:
                 self.search(low, high)
             elif high not in self.reported:
                 self.reported.append(high)
-                log.error(
-                    "the state machines of node %d and node %d differ since command %d, %s; "
-                    "it is not deterministic: use only its arguments, self.now and "
-                    "self.random; %s",
-                    self.node,
-                    other,
-                    high,
-                    self.label_of(high),
-                    OR_DEPLOYMENT,
-                )
+                self.report_cause(other, high)
+
+    def report_cause(self, other: int, number: int) -> None:
+        """Report the first command of the search after which the states differ."""
+        is_first = any(each.first == number - 1 for each in self.intervals)
+        if is_first and other not in self.comparable_nodes(number - 1):
+            report_unknown_cause(number)  # they may have differed before it
+            return
+        log.error(
+            "the state machines of node %d and node %d differ since command %d, %s; it is not "
+            "deterministic: use only its arguments, self.now and self.random; %s",
+            self.node,
+            other,
+            number,
+            self.label_of(number),
+            OR_DEPLOYMENT,
+        )
 
     def label_of(self, number: int) -> str:
         interval = self.interval_of(number)
         if interval is None:
             return "which is no longer available"
         return label(interval.commands[number - interval.first - 1])
+
+
+def report_unknown_cause(number: int) -> None:
+    log.error(
+        "the state machines of this node and another differ at command %d, and the cause is older "
+        "than the commands that are available; a command may not be deterministic; %s",
+        number,
+        OR_DEPLOYMENT,
+    )
 
 
 def run_in_child(

@@ -13,6 +13,7 @@ import pytest
 
 import dengine
 from dengine import Engine, config
+from dengine._core.calls.machines import build_command
 from dengine._machines.divergence import DivergenceDetector, Interval
 from dengine._machines.runner import Runner
 from dengine.errors import OutcomeUnknownError, RequestError
@@ -153,6 +154,18 @@ def test_earlier_divergence_is_not_blamed_on_later_commands() -> None:
         for node, hash in enumerate(hashes, 1):
             detector.compare(node, number, bytes([hash]))
         assert len(searches) == expected, number
+
+
+@pytest.mark.parametrize("was_compared", [False, True])
+def test_first_command_is_blamed_only_if_the_states_were_equal_before(was_compared, caplog) -> None:
+    detector = DivergenceDetector(Runner({"ledger": Ledger()}), 1, print, print)
+    detector.intervals.append(Interval(10, b"state", [build_command(b"ledger.pay/1", b"\x90")]))
+    for node in (1, 2):
+        if was_compared:
+            detector.compare(node, 10, b"equal")
+        detector.narrow(node, 10, 11, 1, bytes([node]) * 8)
+    assert ("since command 11, ledger.pay/1" in caplog.text) == was_compared
+    assert "a deployment can also cause this" in caplog.text
 
 
 @pytest.mark.long
