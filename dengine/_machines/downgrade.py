@@ -69,7 +69,7 @@ class Downgrade:
         return set().union(*(self.announced_by.get(peer, ()) for peer in peers))
 
     def forget(self) -> None:
-        """Call this when this program's state replaces the saved one, so nothing is left to keep."""
+        """Call this when a state of this program replaces the saved one."""
         self.lost = set()
         self.announced_by = {}
 

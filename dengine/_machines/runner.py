@@ -35,9 +35,9 @@ from dengine._machines.state import (
     KEEP_OLD_CODE,
     MachineSet,
     SavedState,
+    deterministic,
     ignore,
     label,
-    deterministic,
 )
 from dengine._machines.verdicts import CONFIRM, OUTCOMES, VOTE, StateAfter, Verdicts
 from dengine._model.interrupts import pass_interrupt

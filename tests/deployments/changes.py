@@ -1,0 +1,177 @@
+"""Pairs of releases of an application: each change that docs/machines.md allows, and its reverse.
+
+Every command takes the name of a new seat, and returns what the query `all` will report for it.
+"""
+
+from dataclasses import dataclass, replace
+
+FIRST = """
+import dataclasses, msgspec, pydantic, dengine
+
+@dataclasses.dataclass
+class Booking:
+    who: str
+
+class Seats(dengine.Machine):
+    def __init__(self):
+        self.taken = {}
+
+    def describe(self, seat):
+        booking = self.taken[seat]
+        return {"who": booking.who}
+
+    @dengine.command
+    def book(self, seat: str, booking: Booking) -> dict:
+        self.taken[seat] = booking
+        return self.describe(seat)
+
+    @dengine.command
+    def block(self, seat: str) -> dict:
+        self.taken[seat] = self.taken.pop(seat)
+        return self.describe(seat)
+
+    @dengine.command
+    def pad(self, text: str) -> None:
+        pass
+
+    @dengine.query
+    def all(self) -> dict:
+        return {seat: self.describe(seat) for seat in self.taken}
+
+class Standing(Seats):
+    pass
+"""
+ANN = {"who": "ann"}
+
+
+@dataclass(frozen=True)
+class Release:
+    source: str = FIRST
+    machines: tuple[str, ...] = ("seats",)  # each is of the class with its name
+
+    def edited(self, *edits: tuple[str, str]) -> "Release":
+        source = self.source
+        for old, new in edits:
+            assert source.count(old) == 1, old
+            source = source.replace(old, new)
+        return replace(self, source=source)
+
+    def paths(self) -> dict[str, str]:
+        return {name: f"app:{name.title()}" for name in self.machines}
+
+
+@dataclass(frozen=True)
+class Call:
+    command: str
+    args: tuple[object, ...] = ()  # after the seat
+    machine: str = "seats"
+
+
+@dataclass(frozen=True)
+class Change:
+    old: Release
+    new: Release
+    call: Call | None = None  # one that only one of the releases accepts
+
+    def calls(self) -> list[Call]:
+        return [Call("book", (ANN,)), *filter(None, [self.call])]
+
+    def reversed(self) -> "Change":
+        return replace(self, old=self.new, new=self.old)
+
+
+def edit(old: Release, *edits: tuple[str, str], call: Call | None = None) -> Change:
+    return Change(old, old.edited(*edits), call)
+
+
+BASE = Release()
+DATACLASS = "@dataclasses.dataclass\nclass Booking:"
+RECORDS = {
+    "dataclass": BASE,
+    "struct": BASE.edited((DATACLASS, "class Booking(msgspec.Struct):")),
+    "model": BASE.edited((DATACLASS, "class Booking(pydantic.BaseModel):")),
+}
+BOOK = "@dengine.command\n    def book(self, seat: str, booking: Booking) -> dict:\n"
+PAD = "@dengine.command\n    def pad("
+FIELD = [
+    ("    who: str\n", "    who: str\n    paid: int = 0\n"),
+    ("booking.who}", 'booking.who, "paid": booking.paid}'),
+]
+
+
+def version_2(statement: str) -> tuple[str, str]:
+    return (
+        BOOK,
+        f"""@dengine.command(version=2)
+    def book(self, seat: str, booking: Booking) -> dict:
+        {statement}
+        self.taken[seat] = booking
+        return self.describe(seat)
+
+    @book.was(1)
+    def book_1(self, seat: str, booking: Booking) -> dict:
+""",
+    )
+
+
+def with_state_field(old: Release) -> Change:
+    """The field is set by a new version of the command, and is not in its arguments."""
+    old = old.edited(
+        ("booking: Booking) -> dict:\n", "booking: dict) -> dict:\n"),
+        ("self.taken[seat] = booking\n", "self.taken[seat] = Booking(**booking)\n"),
+    )
+    new = """@dengine.command(version=2)
+    def book(self, seat: str, booking: dict) -> dict:
+        self.taken[seat] = Booking(**booking, paid=90)
+        return self.describe(seat)
+
+    @book.was(1)
+    def book_1("""
+    return edit(old, *FIELD, ("@dengine.command\n    def book(", new))
+
+
+ADDITIONS = {
+    "machine": Change(
+        BASE, replace(BASE, machines=("seats", "standing")), Call("book", (ANN,), "standing")
+    ),
+    "unused machine": Change(BASE, replace(BASE, machines=("seats", "standing"))),
+    "attribute": edit(BASE, ("self.taken = {}\n", "self.taken = {}\n        self.revenue = 0\n")),
+    **{
+        f"{name} field": edit(old, *FIELD, call=Call("book", (ANN | {"paid": 90},)))
+        for name, old in RECORDS.items()
+    },
+}
+CHANGES = {
+    "fix an exception": edit(
+        BASE, ("self.taken.pop(seat)", 'Booking(who="nobody")'), call=Call("block")
+    ),
+    "add an argument": edit(
+        BASE,
+        (BOOK, BOOK.replace("Booking)", 'Booking, by: str = "")') + "        booking.who += by\n"),
+        call=Call("book", (ANN, " by bob")),
+    ),
+    "add a version": edit(BASE, version_2("booking.who = booking.who.title()")),
+    "add a command": edit(
+        BASE,
+        (
+            PAD,
+            f"""@dengine.command
+    def sell(self, seat: str) -> dict:
+        return self.book(seat, Booking(who="sold"))
+
+    {PAD}""",
+        ),
+        call=Call("sell"),
+    ),
+    "rename a command": edit(
+        BASE,
+        ("command\n    def book(", 'command(formerly="book")\n    def reserve('),
+        call=Call("reserve", (ANN,)),
+    ),
+    "retire a command": edit(
+        BASE, ("command\n    def book(", "command(retired=True)\n    def book(")
+    ),
+    **{f"add {what}": change for what, change in ADDITIONS.items()},
+    **{f"add {name} field, state only": with_state_field(old) for name, old in RECORDS.items()},
+    **{f"remove {what}": change.reversed() for what, change in ADDITIONS.items()},
+}
