@@ -15,6 +15,7 @@ from typing import Annotated
 import uvicorn
 from fastapi import Body, FastAPI, HTTPException, Request
 from fastapi.responses import JSONResponse
+from orders import Orders
 
 import dengine
 from dengine import config, errors
@@ -26,24 +27,6 @@ STATUSES = {
     errors.NoSpaceError: 507,
     errors.RequestError: 400,
 }
-
-
-class Orders(dengine.Machine):
-    """Every instance has a copy, and runs each command on it."""
-
-    def __init__(self) -> None:
-        self.items: list[str] = []
-
-    @dengine.command
-    def place(self, item: str) -> int:
-        if not item:
-            raise dengine.Refused("an order needs an item")
-        self.items.append(item)
-        return len(self.items)
-
-    @dengine.query
-    def all(self) -> list[str]:
-        return self.items
 
 
 def create_app(engine: dengine.Engine) -> FastAPI:
