@@ -2329,4 +2329,84 @@ MUTANTS = {
         "Clients",
         ("tests/client/test_put_groups.py::test_metrics_count_each_call",),
     ),
+    1579: Mutant(
+        "a node that was rolled back saves its state",
+        "State machines",
+        (
+            "tests/deployments/test_rollback.py::test_commands_are_kept_across_snapshots_and_restarts",
+        ),
+    ),
+    1580: Mutant(
+        "a node that was rolled back keeps commands without limit",
+        "State machines",
+        ("tests/deployments/test_rollback.py::test_kept_commands_are_bounded",),
+    ),
+    1581: Mutant(
+        "an undo replays in the latest decimal context",
+        "State machines",
+        ("tests/machines/test_decimal.py",),
+    ),
+    1582: Mutant(
+        "a restart of the runner replays in the latest decimal context",
+        "State machines",
+        ("tests/machines/test_decimal.py",),
+    ),
+    1583: Mutant(
+        "a node that never announced keeps no commands",
+        "State machines",
+        (
+            "tests/deployments/test_rollback.py::test_node_that_never_announced_compares_with_its_peers",
+        ),
+    ),
+    1584: Mutant(
+        "fields in the state of a peer are not kept",
+        "State machines",
+        (
+            "tests/deployments/test_rollback.py::test_state_of_a_peer_is_kept_although_it_shows_no_earlier_announcement",
+        ),
+    ),
+    1585: Mutant(
+        "a node that was rolled back sends its state at once",
+        "State machines",
+        ("tests/deployments/test_rollback.py::test_intact_nodes_send_their_state_first",),
+    ),
+    1586: Mutant(
+        "a snapshot with kept commands is not replaced",
+        "State machines",
+        (
+            "tests/deployments/test_rollback.py::test_snapshot_is_written_again_when_no_member_has_the_field",
+        ),
+    ),
+    1587: Mutant(
+        "a snapshot with kept commands is not replaced after a restart",
+        "State machines",
+        (
+            "tests/deployments/test_rollback.py::test_snapshot_is_written_again_when_no_member_has_the_field",
+        ),
+    ),
+    1588: Mutant(
+        "a field of the saved state is dropped in silence",
+        "State machines",
+        ("tests/deployments/test_fields.py::test_dropped_field_gets_one_warning",),
+    ),
+    1589: Mutant(
+        "a field in the log is dropped in silence",
+        "State machines",
+        ("tests/deployments/test_fields.py::test_dropped_field_gets_one_warning",),
+    ),
+    1590: Mutant(
+        "a machine that is in use may be skipped",
+        "State machines",
+        (
+            "tests/deployments/test_fields.py::test_machine_can_be_removed_once_it_is_back_in_its_initial_state",
+        ),
+    ),
+    1591: Mutant(
+        "a query sees the time of the last command",
+        "State machines",
+        ("tests/machines/test_time.py",),
+    ),
+    1592: Mutant(
+        "a command sees the node's clock", "State machines", ("tests/machines/test_time.py",)
+    ),
 }
