@@ -99,7 +99,7 @@ class Agreement:
             record = None
             if cluster_version(self.driver) < OUTCOMES_VERSION:
                 record = self.vote(is_current, awaited, overdue)
-            elif is_current and (awaited or overdue):
+            elif is_current and self.is_record_due(awaited or overdue):
                 record = runner.outcomes(lambda number: overdue or is_own(number))
             if record is not None:
                 self.sent = view
@@ -114,6 +114,20 @@ class Agreement:
                 may_send = is_unanswered or not runner.keeps_commands()
                 work = self.send_state() if may_send else self.let_others_answer()
                 self.transfer = self.loop.create_task(work)
+
+    def is_record_due(self, is_needed_here: bool) -> bool:
+        """While a node is rolled back, the nodes with the newer release record all outcomes.
+
+        An outcome may depend on a field that it lacks. If it recorded a success that the others
+        cannot reproduce, they would have to copy its state, and lose that field everywhere.
+        """
+        downgrade = self.runner.downgrade
+        if downgrade.lost:
+            connected = [node for node, is_up in voters(self.driver).items() if is_up]
+            if downgrade.parts_in_use([node for node in connected if node != self.node]):
+                return self.waited_s > 2 * SILENT_S
+        older = downgrade.older_nodes
+        return is_needed_here or (bool(older) and not older.isdisjoint(self.runner.peers()))
 
     def vote(self, is_current: bool, awaited: bool, overdue: bool) -> bytes | None:
         """Return this node's vote if one is due. Votes stand in for outcomes in older clusters."""
@@ -175,6 +189,8 @@ class Agreement:
 
     async def send_state(self) -> None:
         runner = self.runner
+        if runner.keeps_commands():
+            runner.downgrade.report_copy(runner.peers())
         try:
             head = self.node, runner.settled, runner.verdicts.read
             state = runner.at_settled(runner.dump)

@@ -35,6 +35,8 @@ class Downgrade:
         self.supported = parts_of(  # retired and renamed commands are not announced, but can run
             (key.decode(), method.shape) for key, _, method in runnable_commands(versions.methods)
         )
+        self.announced = parts_in(versions.announcement())
+        self.older_nodes: set[int] = set()  # those that lack a part of this program
         self.lost: set[Part] = set()
         self.announced_by: dict[int, set[Part]] = {}  # the lost parts that each node still has
         self.announced_at = 0  # the command that withdrew this node's announcement of them
@@ -59,10 +61,12 @@ class Downgrade:
         else:
             self.lost |= found[self.node]
         self.announced_by = {node: parts & self.lost for node, parts in found.items()}
+        self.older_nodes = {
+            node for node, each in self.versions.known.items() if self.announced - parts_in(each)
+        }
 
     def unsupported(self, announcement: Announcement) -> set[Part]:
-        shapes = [(key, shape) for key, shape in announcement.items() if is_command_key(key)]
-        return parts_of(shapes) - self.supported
+        return parts_in(announcement) - self.supported
 
     def parts_in_use(self, peers: list[int]) -> set[Part]:
         """Return the lost parts that one of these nodes still has."""
@@ -87,6 +91,13 @@ class Downgrade:
             log.info("this node saves its state again, without %s", describe(self.reported))
         self.reported = parts
 
+    def report_copy(self, peers: list[int]) -> None:
+        log.error(
+            "no node with the newer release has sent its state, so this node sends its own, "
+            "which lacks %s; the nodes that copy it lose those values",
+            describe(self.parts_in_use(peers)),
+        )
+
     def give_up(self, peers: list[int]) -> None:
         """Stop keeping commands for good, because there are too many."""
         log.error(
@@ -97,6 +108,10 @@ class Downgrade:
             self.node,
         )
         self.supported |= self.lost
+
+
+def parts_in(announcement: Announcement) -> set[Part]:
+    return parts_of((key, shape) for key, shape in announcement.items() if is_command_key(key))
 
 
 def parts_of(shapes: Iterable[tuple[str, Iterable[object]]]) -> set[Part]:

@@ -72,6 +72,40 @@ def test_commands_are_kept_across_snapshots_and_restarts(nodes):
 
 
 @pytest.mark.long
+def test_outcome_that_depends_on_the_field_is_decided_by_nodes_that_have_it(nodes, monkeypatch):
+    async def main():
+        async with running(nodes, new):
+            await book_with_the_field(nodes)
+            await restart(nodes, 3, FIELD.old)
+            with pytest.raises(dengine.Refused):
+                await call(nodes, 3, "block", "A1")
+            await call(nodes, 3, "book", "A2", ANN)
+            await restart(nodes, 3, new)
+            for i in IDS:
+                assert await call(nodes, i, "all") == {"A1": PAID, "A2": ANN | {"paid": 0}}
+
+    block = "        self.taken[seat] = self.taken.pop(seat)\n"
+    new = FIELD.new.edited(
+        (block, f"        if self.taken[seat].paid:\n            raise dengine.Refused\n{block}")
+    )
+    monkeypatch.setattr(agreement, "SILENT_S", 60)  # the others do not wait for that
+    run(main())
+
+
+@pytest.mark.long
+def test_rolled_back_node_records_outcomes_while_the_newer_one_is_down(nodes, monkeypatch):
+    async def main():
+        async with rolled_back(nodes):
+            await restart(nodes, 2, FIELD.old)
+            await nodes.stop(1)
+            assert await call(nodes, 3, "book", "A2", ANN) == ANN
+            assert runner_of(nodes, 3).keeps_commands()
+
+    monkeypatch.setattr(agreement, "SILENT_S", 60)
+    run(main())
+
+
+@pytest.mark.long
 def test_node_that_never_announced_compares_with_its_peers(nodes):
     """The first program of a new member is the old release."""
 
@@ -184,6 +218,7 @@ def test_intact_nodes_send_their_state_first(nodes, monkeypatch, is_alone):
             runner_of(nodes, 1).handlers[b"seats.pad/1"] = lambda: 1 / 0, lambda _: ()
             await call(nodes, 2, "pad", "")
             assert await call(nodes, 1, "all") == {"A1": ANN | {"paid": 0} if is_alone else PAID}
+            assert ("the nodes that copy it lose those values" in await nodes.log()) == is_alone
 
     monkeypatch.setattr(agreement, "SILENT_S", 60)  # node 1 does not record its failure
     if is_alone:

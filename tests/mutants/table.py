@@ -2409,4 +2409,11 @@ MUTANTS = {
     1592: Mutant(
         "a command sees the node's clock", "State machines", ("tests/machines/test_time.py",)
     ),
+    1593: Mutant(
+        "a node that was rolled back records outcomes",
+        "State machines",
+        (
+            "tests/deployments/test_rollback.py::test_outcome_that_depends_on_the_field_is_decided_by_nodes_that_have_it",
+        ),
+    ),
 }
