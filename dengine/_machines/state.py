@@ -289,7 +289,8 @@ class MachineSet:
                 ) from error
             for field in sorted(fields):
                 self.dropped.warn(field, f"the saved state of {name}")
-            if fields:  # a peer's state need not show what this node once announced
+            if fields or not is_saved_automatically(machine):  # its own `load` may drop any
+                # A peer's state need not show what this node once announced.
                 self.downgrade.update(compare_with_peers=True)
         self.quick = len(state) < QUICK_BYTES
 

@@ -16,6 +16,13 @@ from tests.support.engines import run, until
 
 FIELD = CHANGES["add struct field"]
 PAID = ANN | {"paid": 90}
+OWN_SAVE = """    def save(self):
+        return msgspec.json.encode(self.taken)
+
+    def load(self, data):
+        self.taken = msgspec.json.decode(data, type=dict[str, Booking])
+
+"""
 KEEPS = "this node keeps all commands"
 
 
@@ -127,23 +134,28 @@ def test_node_that_never_announced_compares_with_its_peers(nodes):
 
 
 @pytest.mark.long
-def test_state_of_a_peer_is_kept_although_it_shows_no_earlier_announcement(nodes):
+@pytest.mark.parametrize("methods", ["", OWN_SAVE], ids=["automatic", "own save"])
+def test_state_of_a_peer_is_kept_although_it_shows_no_earlier_announcement(nodes, methods):
     """Node 3 gets the snapshot of a peer, which has only its announcement of the old release."""
 
     async def main():
-        async with rolled_back(nodes):
+        async with running(nodes, new):
+            await book_with_the_field(nodes)
+            await restart(nodes, 3, old)
             await call(nodes, 1, "all")
             runner_of(nodes, 1).save()
             state = runner_of(nodes, 1).machine_log
             await call(nodes, 3, "all")
             runner_of(nodes, 3).machine_log.checkpoint(state.state_number, state.state)
             await nodes.snapshot(3)
-            await restart(nodes, 3, FIELD.old)
+            await restart(nodes, 3, old)
             await call(nodes, 3, "book", "A2", ANN)
             await nodes.snapshot(3)
-            await restart(nodes, 3, FIELD.new)
+            await restart(nodes, 3, new)
             assert (await call(nodes, 3, "all"))["A1"] == PAID
 
+    edit = ("    def describe(", methods + "    def describe(")
+    old, new = FIELD.old.edited(edit), FIELD.new.edited(edit)
     run(main())
 
 
