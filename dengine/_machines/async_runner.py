@@ -37,7 +37,7 @@ from dengine._machines.state import decimal_settings
 from dengine._machines.verdicts import OUTCOMES
 from dengine._machines.versions import ANNOUNCE, key_of
 from dengine._model.outcomes import failure
-from dengine.errors import CLOSED, ClosedError, Error, RequestError, UnavailableError
+from dengine.errors import CLOSED, ClosedError, Error, NoSpaceError, RequestError, UnavailableError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Consistency, EngineBase
@@ -166,7 +166,8 @@ class AsyncRunner:
                     return
                 await self.agreement.send(ANNOUNCE, (self.node, self.versions.announcement()))
             except Error as error:
-                if not isinstance(error, UnavailableError) and error.outcome != "NOT_UPGRADED":
+                may_pass = isinstance(error, (UnavailableError, NoSpaceError))
+                if not may_pass and error.outcome != "NOT_UPGRADED":
                     return  # the engine is closed
                 await asyncio.sleep(ANNOUNCE_RETRY_S)
 

@@ -226,6 +226,22 @@ def test_program_that_breaks_while_it_runs_copies_the_state(tmp_path):
     run(main())
 
 
+def test_announcement_is_repeated_when_there_is_space_again(tmp_path, monkeypatch):
+    def refuse_once(*_):
+        monkeypatch.setattr(agreement.Agreement, "send", send)
+        raise failure("DISK_FULL")
+
+    async def main():
+        async with dengine.Engine.open(tmp_path, machines={"stock": Stock()}) as engine:
+            await engine._runner.announcing
+            assert engine._runner.versions.is_announced(1)
+
+    send = agreement.Agreement.send
+    monkeypatch.setattr(agreement.Agreement, "send", refuse_once)
+    monkeypatch.setattr("dengine._machines.async_runner.ANNOUNCE_RETRY_S", 0)
+    run(main())
+
+
 @pytest.mark.long
 def test_queries_continue_without_space_for_an_outcome(tmp_path, monkeypatch):
     def refuse(*_):
