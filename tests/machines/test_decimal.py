@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import dengine
+from dengine._machines.runner import Runner
 from tests.support.engines import run
 
 
@@ -66,6 +67,13 @@ def test_later_change_of_the_openers_context_has_no_effect(tmp_path):
     with decimal.localcontext() as mine, dengine.open(tmp_path, machines={"m": Roundings()}) as db:
         mine.rounding = decimal.ROUND_UP
         assert db.machine("m").note()[-1] == decimal.ROUND_HALF_EVEN
+
+
+def test_context_is_copied_before_the_first_command_runs():
+    with decimal.localcontext() as mine:
+        runner = Runner({"m": Roundings()})
+        mine.rounding = decimal.ROUND_UP
+        assert runner.copy_decimal_context().rounding == decimal.ROUND_HALF_EVEN
 
 
 @pytest.mark.parametrize(
