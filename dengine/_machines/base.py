@@ -426,9 +426,10 @@ class Method:
             if self.outdated
             else ""
         )
+        only = ", and leave out those of newer versions, even if they are None" * self.outdated
         return RequestError(
             f"invalid arguments for {self.name}({self.takes}){until}: {why}; pass "
-            "plain data of these types"
+            f"plain data of these types{only}"
         )
 
     def bind(self, args: Sequence[object], named: Mapping[str, object]) -> list[object]:

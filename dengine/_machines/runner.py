@@ -394,7 +394,10 @@ class Runner(MachineSet):
         """Return the error that stops a stuck node."""
         advice = KEEP_OLD_CODE
         if self.stuck == self.missing:
-            advice = "run a version that has it, or keep it with formerly= or retired=True"
+            advice = (
+                "run a version that has it, or keep it with formerly=, retired=True or "
+                "@NAME.was(VERSION); to roll back, first take a snapshot with the newer release"
+            )
         return FormatError(f"{self.mismatch()}; the data is intact; {advice}")
 
     # ------------------------------------------------------------------------------------ rollback
