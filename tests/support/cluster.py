@@ -71,6 +71,13 @@ class Answer:
         return json.loads(self.body)
 
 
+def connection_to(port: int, timeout: float) -> http.client.HTTPConnection:
+    if port in CONTEXTS:
+        context = CONTEXTS[port]
+        return http.client.HTTPSConnection("127.0.0.1", port, timeout=timeout, context=context)
+    return http.client.HTTPConnection("127.0.0.1", port, timeout=timeout)
+
+
 def request(
     port: int,
     method: str,
@@ -80,11 +87,7 @@ def request(
     timeout: float = 10.0,
 ) -> Answer:
     """Send one request on a new connection. Connection errors return status 0."""
-    connection = (
-        http.client.HTTPSConnection("127.0.0.1", port, timeout=timeout, context=CONTEXTS[port])
-        if port in CONTEXTS
-        else http.client.HTTPConnection("127.0.0.1", port, timeout=timeout)
-    )
+    connection = connection_to(port, timeout)
     try:
         connection.request(method, path, body, dict(headers or {}))
         response = connection.getresponse()

@@ -1,0 +1,160 @@
+"""Sends bursts to the leader of three nodes, and measures what that does to it and to others."""
+
+import asyncio
+import json
+import mmap
+import resource
+import shutil
+import ssl
+import struct
+import time
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from itertools import chain
+from pathlib import Path
+from typing import NamedTuple
+
+import uvloop
+
+import dengine
+from dengine._security.ca import CertSpec, write_certificates
+from dengine._server.route_table import CLIENT, HEALTH
+from tests.life.bursts import senders, shelf, table
+from tests.life.bursts.bystander import bystander
+from tests.life.bursts.table import GRPC, SOCKET, Burst, Data
+from tests.support.cluster import Cluster, connection_to, free_ports
+
+MAX_SILENCE_S = 0.1
+MAX_RENEWAL_S = 1.0
+BURST_S = 180.0  # after this long, it counts as hanging
+DOUBLE = struct.Struct("d")
+# Runs in each node, also of earlier releases. The node's tick is due every 20 ms, and sends the
+# heartbeats. The file `silence` gets the most CPU time that its thread has used between two ticks.
+PRELUDE = """
+import mmap, os, time
+from dengine._node.node import Node
+longest = memoryview(mmap.mmap(os.open("silence", os.O_RDWR), 8)).cast("d")
+def tick(node, tick=Node._tick, last=[0]):
+    now = time.thread_time()
+    longest[0], last[0] = max(longest[0], now - (last[0] or now)), now
+    tick(node)
+Node._tick = tick
+"""
+
+
+class Result(NamedTuple):
+    seconds: float  # until the last response
+    statuses: Counter[str]
+    elections: int
+    silence_s: float
+    waits: dict[str, float]  # of the bystander
+
+    def violations(self) -> Iterator[str]:
+        if self.elections:
+            yield f"{self.elections} elections"
+        if self.waits["locks lost"]:
+            yield "the lock was lost"
+        if self.silence_s >= MAX_SILENCE_S:
+            yield f"silent for {self.silence_s * 1000:.0f} ms"
+        if self.waits["renewal"] > MAX_RENEWAL_S:
+            yield f"a renewal took {self.waits['renewal']:.1f} s"
+
+
+class Target(Cluster):
+    """A cluster with an etcd port, a state machine, and the data that the bursts read."""
+
+    prelude = f"exec({PRELUDE!r})"
+    data: Data
+
+    def __init__(self, root: Path, tls: bool) -> None:
+        super().__init__(root, settings={"machines": {"shelf": "shelf:Shelf"}})
+        self.ca = root / "certs" / "ca.crt" if tls else None
+        if tls:
+            names = [CertSpec(f"n{i}", (senders.HOST,)) for i in self.nodes]
+            write_certificates(root / "certs", names, 30)
+            self.encrypt(root / "certs")
+        self.etcd = dict(zip(self.nodes, free_ports(len(self.nodes)), strict=True))
+        for i, node in self.nodes.items():
+            shutil.copy(shelf.__file__, node.directory)
+            (node.directory / "silence").write_bytes(bytes(DOUBLE.size))
+            with node.config.open("a") as file:
+                file.write(f"etcd = {{ port = {self.etcd[i]} }}\n")
+
+    def client(self) -> dengine.Client:
+        port = self.nodes[self.wait_leader()].http
+        return dengine.Client(f"http{'s' * bool(self.ca)}://{senders.HOST}:{port}", 60, ca=self.ca)
+
+    def fill(self) -> None:
+        with self.client() as db, ThreadPoolExecutor(8) as pool:
+            lease, *others = chain.from_iterable(pool.map(self.grant, [table.LEASES // 8] * 8))
+            for at in range(0, len(table.LEASED), 1000):
+                keys = table.LEASED[at : at + 1000]
+                db.txn([], [{"put": {"key": key, "value": "v", "lease": lease}} for key in keys])
+            db.update({"medium": table.MEDIUM, "large": table.LARGE})
+        self.data = Data(lease, others, 0)
+
+    def grant(self, count: int) -> list[int]:
+        """Return new leases that nobody renews."""
+        with closing(connection_to(self.nodes[self.wait_leader()].http, 60)) as connection:
+            found = []
+            for _ in range(count):
+                connection.request("POST", "/leases", b'{"ttl": 86400}')
+                found.append(json.load(connection.getresponse())["id"])
+            return found
+
+    def write_docs(self) -> None:
+        """Write them again, so that the history has them."""
+        with self.client() as db:
+            self.data = self.data._replace(before_docs=db.put("before", "the documents"))
+            for at in range(0, len(table.DOCS), 100):
+                db.update(dict([*table.DOCS.items()][at : at + 100]))
+
+    @contextmanager
+    def silence_of(self, i: int) -> Iterator[memoryview]:
+        with (self.nodes[i].directory / "silence").open("r+b") as file:
+            yield memoryview(mmap.mmap(file.fileno(), DOUBLE.size)).cast("d")
+
+    def term(self) -> int:
+        return self.health(self.wait_leader())["term"]
+
+    def run(self, burst: Burst) -> Result:
+        """Connect, and then send all requests at once. Both count as the burst."""
+        self.write_docs()
+        leader = self.wait_leader()
+        node, term = self.nodes[leader], self.term()
+        ports = {CLIENT: node.http, HEALTH: node.health, SOCKET: node.data}
+        with self.silence_of(leader) as silence, bystander(node.http, self.ca) as waits:
+            silence[0] = 0
+            seconds, statuses = uvloop.run(
+                self.send(burst, ports.get(burst.port, self.etcd[leader]))
+            )
+            self.wait_caught_up(leader)
+        return Result(seconds, statuses, self.term() - term, silence[0], waits)
+
+    async def send(self, burst: Burst, where: int | Path) -> tuple[float, Counter[str]]:
+        tls = None if self.ca is None else ssl.create_default_context(cafile=self.ca)
+        if tls is not None and burst.port == GRPC:
+            tls.set_alpn_protocols(["h2"])
+        numbers = range(burst.connections)
+        requests = [senders.encoded(burst, *burst.request(self.data, n)) for n in numbers]
+        async with asyncio.timeout(BURST_S):
+            connecting = (senders.connect(burst, where, tls) for _ in numbers)
+            found = await asyncio.gather(*connecting, return_exceptions=True)
+            connected = [each for each in found if isinstance(each, senders.Sender)]
+            started = time.monotonic()
+            for sender, data in zip(connected, requests, strict=False):
+                if not sender.transport.is_closing():
+                    sender.transport.write(data)
+            statuses = Counter(await asyncio.gather(*(each.done for each in connected)))
+        return time.monotonic() - started, statuses + Counter(refused=len(found) - len(connected))
+
+
+@contextmanager
+def target(root: Path, tls: bool) -> Iterator[Target]:
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    with Target(root, tls) as cluster:
+        cluster.fill()
+        yield cluster

@@ -1,0 +1,12 @@
+"""The state machine that the bursts call. Each node imports a copy of this file."""
+
+import dengine
+
+
+class Shelf(dengine.Machine):
+    def __init__(self) -> None:
+        self.rows = [{"id": number, "name": f"item {number}"} for number in range(1000)]
+
+    @dengine.query
+    def all(self) -> list[dict[str, object]]:
+        return self.rows
