@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, TypedDict, TypeVar
 
 from dengine._node.resolver import connect
 from dengine._system.logs import LogRateLimiter, with_count
+from dengine._system.pacing import charge, pace_small
 from dengine._system.tls_errors import explain_tls_error
 
 if TYPE_CHECKING:
@@ -27,7 +28,8 @@ log = logging.getLogger("dengine.tls")
 HANDSHAKE_S = 5.0  # timeout; a handshake normally takes two round trips and a few milliseconds
 ALERT_S = 1.0  # time allowed for delivering a TLS alert to a rejected client
 MAX_HANDSHAKES = 256  # maximum concurrent handshakes; beyond that, the oldest is aborted
-ACCEPT_BATCH = 64  # connections accepted per loop iteration
+ACCEPT_BATCH = 4  # connections accepted per loop iteration
+HANDSHAKE_COST_S = 0.002  # what a handshake counts for in the budget of an iteration
 NO_FILES_S = 0.1  # delay before accepting again after running out of file descriptors
 HELLO = b"\x16"  # the first byte of a TLS handshake
 PLAIN = (
@@ -145,6 +147,9 @@ class Listener:
                     self._refuse(connection, host)
                     protocol.connection_lost(None)
                     return
+                if not self._peers:
+                    await pace_small()
+                    charge(HANDSHAKE_COST_S)
                 spare = connection.dup()
                 await self._loop.connect_accepted_socket(
                     lambda: protocol,

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from dengine._core.calls import leases
 from dengine._core.http.access import Caller, Permission, prefix_end, quoted
 from dengine._model.outcomes import failure
+from dengine._system.pacing import TINY_BYTES, pace
 from dengine.errors import Error, LeaseLostError
 
 if TYPE_CHECKING:
@@ -27,6 +28,7 @@ OPERATIONS = {
     "query": (READ,), "command": (WRITE,),      # of a state machine
 }  # fmt: skip
 BOUNDS = ("key", "prefix", "start", "end")
+KEY_BYTES = 64  # what a key of a lease counts for in `pace`
 
 
 def authorize(
@@ -130,6 +132,9 @@ async def read_lease(
 ) -> tuple[int, int, int, list[bytes]] | None:
     """Return what `leases.lease` does, or raise AccessError."""
     await engine._pin(consistency=consistency)
+    for each, _, _, count in await leases.leases(engine, id - 1, 1, consistency="eventual"):
+        if each == id and count * KEY_BYTES > TINY_BYTES:
+            await pace(count * KEY_BYTES)
     found = await leases.lease(engine, id, consistency="eventual")
     if found is not None:
         _, _, _, keys = found

@@ -19,6 +19,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from dengine._core.store.txn import estimate_results, results_size
 from dengine._model.outcomes import failure
+from dengine._system import pacing
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
@@ -266,6 +267,30 @@ class Backlog:
         self.unsent = Hold()
         self.retry: asyncio.TimerHandle | None = None
         self.timer: asyncio.TimerHandle | None = None
+        self.waiting: asyncio.Task[None] | None = None  # for a turn among the large requests
+        self.has_turn = False
+
+    def must_postpone(self) -> bool:
+        """Return whether large work waits for memory or time. If so, `resume` will be called."""
+        return self.must_wait() or self.is_late()
+
+    def is_late(self) -> bool:
+        """The counterpart of `pace`. If it returns True, `resume` will be called."""
+        if self.has_turn:
+            self.has_turn = False
+            return False
+        if not pacing.must_wait():
+            return False
+        if self.waiting is None:
+            self.waiting = self.loop.create_task(self.resume_in_turn())
+        return True
+
+    async def resume_in_turn(self) -> None:
+        await pacing.pace()
+        self.waiting = None
+        self.has_turn = True
+        self.resume()
+        self.has_turn = False
 
     def must_wait(self) -> bool:
         """Return whether the bound is reached. If so, `resume` will be called."""

@@ -25,6 +25,7 @@ cdef enum:
     # Work allowed per event loop iteration for long input and large values, over all connections.
     # Measured in bytes copied; about one millisecond.
     LOOP_BUDGET = 512 << 10
+    MEDIUM = 4096               # bytes; a larger value counts toward that budget
     CALLBACK_COST = 400         # cost of a parser callback, such as a header, in the same unit
     MAX_REJECTED = 64           # excess connections that get an error response; more are dropped
 

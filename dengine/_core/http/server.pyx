@@ -569,7 +569,7 @@ cdef class Connection(RequestSink):
         if not server.core.may_read(policy):
             return False
         item = server.core.kv.get(PyBytes_AS_STRING(key), <uint32_t>PyBytes_GET_SIZE(key))
-        if unlikely(item != NULL and item.value_size > LARGE):
+        if unlikely(item != NULL and item.value_size > MEDIUM and must_stream(server, item)):
             return False                    # streamed later; see `finish`
         if unlikely(conditions is not None) and item != NULL:
             problem = put_conditional(out, shape, conditions, server.core.kv.revision, item)
@@ -834,8 +834,9 @@ cdef class Connection(RequestSink):
             problem = put_conditional(out, slot.shape, slot.conditions, revision, item)
         if unlikely(problem):
             pass
-        elif unlikely(item != NULL and item.value_size > LARGE and not slot.shape.head_only):
-            if server.memory is not None:       # the value outlives a write to its key
+        elif unlikely(item != NULL and item.value_size > MEDIUM and not slot.shape.head_only
+                      and must_stream(server, item)):
+            if server.memory is not None and item.value_size > LARGE:       # it may outlive its key
                 if server.memory.is_full():
                     return self.finish(slot, OVERLOADED, 0)
                 slot.hold = server.memory.share(<size_t>item, item.value_size)
@@ -976,6 +977,20 @@ cdef class Connection(RequestSink):
             self.reject(TIMED_OUT)
             self.process()
         return 0
+
+
+cdef inline bint must_stream(HttpServer server, const Item *item) noexcept:
+    """Return whether a value is left to `stream_large`. If not, count it toward the budget."""
+    if item.value_size > LARGE or server.spent > LOOP_BUDGET:
+        return True
+    server.spent += item.value_size
+    return False
+
+
+cdef inline bint needs_budget(Connection connection) noexcept:
+    """Return whether the connection has long input to parse, or a large value to write."""
+    return connection.tail is not None or (
+        connection.first is not None and connection.first.large is not None)
 
 
 cdef bint evict_idle(HttpServer server) except -1:
@@ -1179,19 +1194,20 @@ cdef class HttpServer:
 
     def flush(self):
         cdef Connection connection
-        cdef list dirty = self.dirty
-        cdef Py_ssize_t i
+        cdef list dirty = self.dirty, postponed = None
         self.dirty = []
         self.spent = 0
-        for i in range(len(dirty)):
-            if unlikely(self.spent > LOOP_BUDGET):
-                if not self.dirty:
-                    self.loop.call_soon(self.flush)
-                self.dirty = dirty[i:] + self.dirty         # those just served go last
-                return
-            connection = dirty[i]
-            connection.dirty = False
-            connection.process()
+        for connection in dirty:
+            if unlikely(self.spent > LOOP_BUDGET) and needs_budget(connection):
+                postponed = postponed or []
+                postponed.append(connection)
+            else:
+                connection.dirty = False
+                connection.process()
+        if unlikely(postponed is not None):
+            if not self.dirty:
+                self.loop.call_soon(self.flush)
+            self.dirty = postponed + self.dirty             # those just served go last
 
     cdef int forget(self, Connection connection) except -1:
         self.open.pop(connection, None)

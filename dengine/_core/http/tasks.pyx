@@ -15,6 +15,9 @@ cdef extern from "Python.h":
     int PYGEN_RETURN
     int PyIter_Send(object iterator, object value, PyObject **result) except -1
 
+cdef enum:
+    STARTS = 128                # tasks that start in one iteration of the loop
+
 cdef object enter_task = asyncio._enter_task, leave_task = asyncio._leave_task
 
 
@@ -40,7 +43,10 @@ cdef class Tasks:
     def run(self):
         cdef Task task
         cdef list tasks = self.new
-        self.new = []
+        self.new = tasks[STARTS:]
+        if self.new:
+            del tasks[STARTS:]
+            self.loop.call_soon(self.run)
         for task in tasks:
             PyContext_Enter(task.context)
             try:

@@ -41,6 +41,7 @@ cdef enum:
     HEAVY = 32                  # weight of a call or transaction, whose result may be large
     WEIGHT_BYTES = 4096         # of a transaction's expected results, per further unit of weight
     LARGE = 64 << 10            # bytes; a larger value or result waits for memory
+    SMALL = 16 << 10            # the same as SMALL_BYTES in _system/pacing.py
     FLUSH_BYTES = 64 << 10      # of responses, after which the transport's backpressure is checked
     POLL_BYTES = 16 << 10       # received at once while polling
     TURN_US = 200               # of polling and serving, before the event loop gets a turn
@@ -49,6 +50,7 @@ cdef object pack = msgpack.Encoder(enc_hook=encode_model).encode
 cdef object unpack = msgpack.Decoder(tuple[str, tuple]).decode
 cdef dict READS = reads.READS
 cdef frozenset LARGE_READS = reads.LARGE_READS
+cdef object size_of = reads.size_of
 cdef int last_fd = -1           # of the connection that was served last
 
 
@@ -58,6 +60,7 @@ cdef class Pending(Waiter):
     cdef uint32_t id
     cdef uint32_t weight                # in the connection's `in_flight`
     cdef bint is_txn                    # a read whose `key` is a transaction
+    cdef size_t size                    # of a transaction's expected results
     cdef uint64_t pin                   # the ID under which a read pins its revision, or 0
     cdef tuple call                     # for a read, a function of reads.pyx and its arguments
     cdef object hold                    # the memory for large results, or None
@@ -77,7 +80,7 @@ cdef class Connection:
     cdef list responses                 # not yet passed to the transport
     cdef size_t response_bytes
     cdef dict pins                      # of the handle, by ID
-    cdef list confirmed                 # reads that may be served once the process reads again
+    cdef list confirmed                 # reads that are allowed, and wait for the process or their turn
     cdef uint32_t in_flight
     cdef readonly bint paused           # the process is not reading its responses
     cdef bint reading
@@ -172,8 +175,8 @@ cdef class Connection:
         if self.transport is None:
             return
         self.scheduled = True
-        while self.confirmed and not self.paused and not self.calls.backlog.must_wait():
-            self.respond_to_read(self.confirmed.pop())
+        while self.confirmed and not self.paused and not self.calls.backlog.must_postpone():
+            self.serve_read(self.confirmed.pop(0))
         while not (blocked := self.paused or self.in_flight + len(self.confirmed) >= MAX_IN_FLIGHT):
             head = <const RequestHead *>(<const char *>self.received + at)
             if end - at < sizeof(RequestHead):
@@ -200,7 +203,7 @@ cdef class Connection:
         cdef Pending pending
         if head.kind == READ and self.core.may_read(head.policy):
             count_instant(&self.core.results.reads)
-            self.respond_with_value(head.id, body, head.size, head.session.id)
+            self.respond_with_value(head.id, body, head.size, head.session.id, True)
             return True
         pending = Pending.__new__(Pending)
         pending.connection = self
@@ -224,7 +227,7 @@ cdef class Connection:
                 pending.command = encode_in_session(body, head.size, <const char *>&head.session)
         pending.weight = 1 if pending.call is None else HEAVY
         if pending.op == TXN or pending.is_txn:
-            size = estimate_results(self.core.kv, pending.command or pending.key)
+            size = pending.size = estimate_results(self.core.kv, pending.command or pending.key)
             pending.weight = HEAVY + size // WEIGHT_BYTES
             if size > LARGE:
                 if self.calls.backlog.must_wait():
@@ -266,8 +269,6 @@ cdef class Connection:
         self.in_flight -= pending.weight
         if self.transport is None:
             return 0
-        if pending.is_txn and outcome.status == OK:
-            return self.respond_to_txn(pending)
         if pending.op == GET and outcome.status == OK:
             return self.respond_to_read(pending)
         if unlikely(outcome.status > CONFLICT):
@@ -296,18 +297,40 @@ cdef class Connection:
         return self.add(&head, body)
 
     cdef int respond_to_read(self, Pending pending) except -1:
-        if pending.call is None:
-            if self.paused:                     # a later value is at least as fresh
+        """Serve a read that is allowed, or defer it. A later result is at least as fresh."""
+        if pending.is_txn:
+            if pending.size > SMALL and self.calls.backlog.is_late():
                 return self.defer(pending)
-            return self.respond_with_value(pending.id, pending.key, len(pending.key), pending.pin)
-        if unlikely(self.core.table == NULL or self.core.kv.torn):      # the node is stopping
-            return 0
-        read, args = pending.call
-        if self.paused or self.calls.backlog.must_wait():
+        elif pending.call is None:
+            if self.paused:
+                return self.defer(pending)
+            return self.respond_with_value(pending.id, pending.key, len(pending.key), pending.pin,
+                                           True)
+        elif self.paused or self.calls.backlog.must_wait() or (
+                self.is_large(pending) and self.calls.backlog.is_late()):
+            read, args = pending.call
             if read in LARGE_READS:
                 return self.defer(pending)
             if read is reads.first_page:        # its revision must not wait
-                args = (*args[:len(args) - 1], 0)
+                pending.call = read, (*args[:len(args) - 1], 0)
+        return self.serve_read(pending)
+
+    cdef bint is_large(self, Pending pending) except -1:
+        read, args = pending.call
+        try:
+            return not self.core.kv.torn and size_of(self.driver, read, args) > SMALL
+        except (TypeError, ValueError, IndexError, OverflowError):      # the read reports that
+            return False
+
+    cdef int serve_read(self, Pending pending) except -1:
+        if pending.is_txn:
+            return self.respond_to_txn(pending)
+        if pending.call is None:
+            return self.respond_with_value(pending.id, pending.key, len(pending.key), pending.pin,
+                                           False)
+        if unlikely(self.core.table == NULL or self.core.kv.torn):      # the node is stopping
+            return 0
+        read, args = pending.call
         try:
             result = read(self.driver, self.pins, *args)
         except Exception as error:
@@ -320,7 +343,7 @@ cdef class Connection:
         return 0
 
     cdef int respond_with_value(self, uint32_t id, const char *key, uint32_t size,
-                                uint64_t pin) except -1:
+                                uint64_t pin, bint may_defer) except -1:
         cdef Core core = self.core
         cdef Pending pending
         cdef ResponseHead head
@@ -329,7 +352,8 @@ cdef class Connection:
             return 0
         item = core.kv.get(key, size)
         head = head_of(0, id, core.kv.revision, 0, MISSING)
-        if item != NULL and unlikely(item.value_size > LARGE) and self.calls.backlog.must_wait():
+        if (item != NULL and unlikely(item.value_size > LARGE) and may_defer
+                and self.calls.backlog.must_postpone()):
             pending = Pending.__new__(Pending)
             pending.id = id
             pending.key = key[:size]

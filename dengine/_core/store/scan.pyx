@@ -14,6 +14,8 @@ cdef enum:
     AHEAD = 6                           # items between a prefetch and its use
     PREFETCH_BYTES = 320                # of an item with its value; the CPU continues from there
     COUNT_UNDER_GIL = 1 << 17           # items counted before releasing the GIL: about 0.1 ms
+    MAX_SIZE = 16 << 10                 # the same as SMALL_BYTES in _system/pacing.py
+    ITEM_BYTES = 64                     # about what the metadata of an item takes in a response
 
 
 cdef Scan scan_of(Node *root, bytes prefix, bytes start, bytes end, object limit, bint reverse,
@@ -123,6 +125,17 @@ cdef class Scan:
                 n += count_items(&at, &item, stop, reverse, remaining - n)
                 tree_drop(root)
         return taken + min(n, remaining)
+
+    def size(self) -> int:
+        """Return the bytes of the remaining items and their metadata, up to about MAX_SIZE."""
+        cdef Cursor at = self.at
+        cdef const Item *item = self.next_item
+        cdef size_t size = 0, remaining = self.remaining
+        while item != self.stop and remaining and size <= MAX_SIZE:
+            size += ITEM_BYTES + item.key_size + (0 if self.part == KEYS else item.value_size)
+            remaining -= 1
+            item = tree_previous(&at) if self.reverse else tree_next(&at)
+        return size
 
     @property
     def ended(self) -> bool:

@@ -34,9 +34,9 @@ from dengine._core.http.http2 import (
 from dengine._core.http.tasks import Task, Tasks
 from dengine._server.etcd import errors
 from dengine._server.etcd.errors import EtcdError
-from dengine._server.etcd.pacing import iteration_of, pace
 from dengine._server.etcd.protobuf_encoding import PIECE_BYTES, decode
 from dengine._server.response_memory import Hold, response_memory
+from dengine._system.pacing import iteration_of, pace, pace_small
 
 if TYPE_CHECKING:
     from dengine._core.http.access import Caller
@@ -128,7 +128,7 @@ class Call:
         """Wait for the next request. Return None if the client has sent its last one."""
         while True:
             if self.server.iteration.is_late(self.server.loop):
-                await pace()
+                await pace(self.stream.unread)
             request = self.poll(message, required=required)
             if request is not None or self.stream.ended:
                 return request
@@ -157,7 +157,7 @@ class Call:
         """Wait until a stream may produce more responses."""
         while self.stream.unsent > PIECE_BYTES:
             await self.changed()
-        await pace()
+        await pace_small()
 
     def mark_endless(self) -> None:
         """Have the call end when the server stops or the client's deadline passes. Other calls end

@@ -32,9 +32,9 @@ from dengine._server.etcd.native import (
     ROW_KEY,
     WITH_ROWS,
 )
-from dengine._server.etcd.pacing import pace
 from dengine._server.etcd.ranges import BATCH, BATCH_BYTES, key_value
 from dengine._server.response_memory import response_memory
+from dengine._system.pacing import pace
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
@@ -122,7 +122,7 @@ class Elections:
         scan = pin.scan(prefix, part=Part.ROWS)
         first: list[tuple[int, bytes]] = []  # its create revision and key
         while not scan.ended:
-            await pace()
+            await pace(scan.size())
             first += [
                 (row[ROW_CREATE_REVISION], row[ROW_KEY]) for row in scan.take(BATCH, BATCH_BYTES)
             ]

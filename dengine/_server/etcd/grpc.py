@@ -23,7 +23,6 @@ from dengine._server.etcd.operations import (
     invalid_token,
     is_serializable,
 )
-from dengine._server.etcd.pacing import pace
 from dengine._server.etcd.protobuf_encoding import CODECS, pieces
 from dengine._server.etcd.ranges import has_filters
 from dengine._server.etcd.relay import Relay
@@ -31,6 +30,7 @@ from dengine._server.etcd.watch import Watches, WatchStream
 from dengine._server.http.admission import names_of
 from dengine._server.http.handler import Request
 from dengine._server.response_memory import Hold, response_memory
+from dengine._system.pacing import pace_small
 from dengine.errors import UnavailableError
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ class Grpc:
         try:
             stream = call.stream
             if stream.headers is not None:
-                await pace()
+                await pace_small()
                 await Relay(call, self.http()).run()
             elif stream.oversized:
                 raise errors.over_limit("its metadata exceeds http.max_header_bytes")
@@ -206,7 +206,7 @@ class Grpc:
             if not watch:
                 return
             await asyncio.sleep(HEALTH_S)
-            await pace()
+            await pace_small()
 
     # ---------------------------------------------------------------------------- authentication
     async def admit(self, call: Call, method: Method, *, stale: bool) -> Caller:

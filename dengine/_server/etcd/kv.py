@@ -16,7 +16,13 @@ from dengine._core.calls import history, writes
 from dengine._core.calls.writes import TxnResult, Write
 from dengine._core.http.access import UNRESTRICTED, Caller
 from dengine._core.store.scan import Part
-from dengine._core.store.txn import MAX_READ_BYTES, MAX_READ_KEYS, ROW_BYTES, evaluate
+from dengine._core.store.txn import (
+    MAX_READ_BYTES,
+    MAX_READ_KEYS,
+    ROW_BYTES,
+    estimate_results,
+    evaluate,
+)
 from dengine._core.store.txn_builder import check_put, check_puts
 from dengine._model.outcomes import failure
 from dengine._recipes.locks import is_lock_key
@@ -55,7 +61,6 @@ from dengine._server.etcd.native import (
     ROW_MOD_REVISION,
     ROW_VALUE,
 )
-from dengine._server.etcd.pacing import pace
 from dengine._server.etcd.ranges import (
     BATCH,
     DESCEND,
@@ -71,6 +76,7 @@ from dengine._server.etcd.ranges import (
 )
 from dengine._server.http.handler import offload
 from dengine._server.response_memory import current_hold, reserve_results
+from dengine._system.pacing import TINY_BYTES, pace
 from dengine.errors import CompactedError, LeaseLostError, RequestError
 
 if TYPE_CHECKING:
@@ -135,7 +141,7 @@ class Keys:
         size = OPERATION_BYTES * sum(
             1 + (len(each.request_txn.compare) if each.request_txn else 0) for each in operations
         )
-        await pace()
+        await pace(size)
         await offload(size, check, request, self.max_operations)
         if not any(each.request_put and each.request_put.lease for each in operations):
             caller = UNRESTRICTED  # with ignore_lease, a key only keeps its lease
@@ -387,6 +393,8 @@ class Plan:
         """Return the response fields, or None, without writing, if `current_rows` are stale."""
         command, then, otherwise = await offload(size, self.command, txn)
         command = await restricted(self.engine, caller, command)
+        if (result_bytes := estimate_results(self.engine._driver.core.kv, command)) > TINY_BYTES:
+            await pace(result_bytes)
         keep = reserve_results(self.engine, command)
         try:
             found: TxnResult = (
@@ -412,6 +420,8 @@ class Plan:
         taken = then if succeeded else otherwise
         if taken.error is not None:
             raise taken.error
+        if result_bytes > TINY_BYTES and not self.policy:
+            await pace(result_bytes)
         results = Results(values)
         responses = await offload(size, lambda: [read(results) for read in taken.reads])
         results.set_revision(found.revision)

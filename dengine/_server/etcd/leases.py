@@ -22,6 +22,7 @@ from dengine._server.etcd.errors import (
     over_limit,
 )
 from dengine._server.response_memory import current_hold
+from dengine._system.pacing import pace
 from dengine.errors import ConflictError
 
 if TYPE_CHECKING:
@@ -126,9 +127,11 @@ class Leases:
 
     async def all(self, _: LeaseLeasesRequest) -> LeaseLeasesResponse:
         ids: list[int] = []
+        await self.engine._pin(consistency="linearizable")
         while True:
+            await pace()
             found = await leases.leases(
-                self.engine, ids[-1] if ids else 0, PAGE, consistency="linearizable"
+                self.engine, ids[-1] if ids else 0, PAGE, consistency="eventual"
             )
             ids += [id for id, *_ in found]
             current_hold().reserve(len(ids) * ID_BYTES)

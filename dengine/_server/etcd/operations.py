@@ -29,8 +29,9 @@ from dengine._server.etcd.errors import (
 from dengine._server.etcd.kv import Keys, read_policy
 from dengine._server.etcd.leases import Leases
 from dengine._server.etcd.locks import Locks
-from dengine._server.etcd.pacing import Slots
 from dengine._server.etcd.permissions import CHECKS
+from dengine._server.etcd.ranges import may_be_large
+from dengine._server.etcd.slots import Slots
 from dengine._server.response_memory import Hold
 from dengine._server.route_table import ETCD, RULES
 
@@ -189,7 +190,7 @@ class Operations:
                 return await attempt()
 
         name = method.message
-        limited = name in AT_ONCE and (name != "Range" or request.range_end)
+        limited = name in AT_ONCE and (name != "Range" or may_be_large(self.engine, request))
         return hold.run(in_slot if limited else attempt, WAIT_S)
 
     async def call(self, method: Method, request: EtcdRequest, caller: Caller) -> ResponseFields:

@@ -21,8 +21,8 @@ from dengine._server.etcd.native import (
     ROW_VALUE,
     ROW_VERSION,
 )
-from dengine._server.etcd.pacing import pace
 from dengine._server.response_memory import Hold, current_hold
+from dengine._system.pacing import SMALL_BYTES, TINY_BYTES, pace
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
@@ -107,7 +107,10 @@ async def read_range(engine: EngineBase, request: RangeRequest) -> RangeResponse
     if request.range_end or request.revision > 0 or request.count_only or has_filters(request):
         span = bounds(key, request.range_end)
         return {"header": header, **await select(engine, pin, span, request)}
-    row = next(pin.scan(b"", key, key + b"\0", part=ROWS), None)  # the common case: one key
+    scan = pin.scan(b"", key, key + b"\0", part=ROWS)  # the common case: one key
+    if (size := scan.size()) > TINY_BYTES:
+        await pace(size)
+    row = next(scan, None)
     return (
         {"header": header}
         if row is None
@@ -125,7 +128,8 @@ async def select(
     """Return the fields of a RangeResponse. `kvs` reads the values lazily."""
     limit = 0 if request.count_only else rows_needed(request)
     view = View(pin, span, current_hold())
-    await pace()
+    size = None if request.revision > 0 else size_of(pin, span)
+    await pace(size)
     if request.revision > 0:
         check_revision(engine, request.revision, pin.revision)
     if 0 < request.revision <= pin.revision:
@@ -152,13 +156,26 @@ async def select(
         )
         view.reserve(runs[-1])
         await asyncio.sleep(0)
-        await pace()
+        await pace(size)
     merged: Iterable[PartialRow] = heapq.merge(
         *runs, key=SORT_KEYS[request.sort_target], reverse=request.sort_order == DESCEND
     )
     if not request.keys_only:
         merged = with_values(pin, merged)
     return range_fields(request, merged, sum(map(len, runs)), count)
+
+
+def size_of(pin: Pin, span: Bounds) -> int:
+    """Return `Scan.size` of a whole range, as etcd counts its keys whatever the limit."""
+    return 0 if span.empty else pin.scan(b"", *span, part=ROWS).size()
+
+
+def may_be_large(engine: EngineBase, request: RangeRequest) -> bool:
+    """Return whether a request should wait for its turn among the large ranges."""
+    if not (request.key and request.range_end):
+        return False
+    span = bounds(request.key, request.range_end)
+    return request.revision > 0 or size_of(engine._driver.core.kv.pin(), span) > SMALL_BYTES
 
 
 def with_values(pin: Pin, rows: Iterable[PartialRow]) -> Iterator[PartialRow]:

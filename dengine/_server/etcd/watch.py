@@ -24,10 +24,11 @@ from dengine._server.etcd.native import (
     current_revision,
     history_base,
 )
-from dengine._server.etcd.pacing import Slots, is_late, pace
 from dengine._server.etcd.permissions import authorize_watch
 from dengine._server.etcd.ranges import View, bounds, key_value, shortened
+from dengine._server.etcd.slots import Slots
 from dengine._server.response_memory import response_memory
+from dengine._system.pacing import is_late, pace, pace_small
 from dengine.errors import AccessError, CompactedError
 
 if TYPE_CHECKING:
@@ -75,6 +76,7 @@ class Watch:
         span = bounds(create.key or b"\0", create.range_end)
         since = revision if create.start_revision <= 0 else create.start_revision - 2
         self.sent = since = max(0, min(since, revision))
+        self.is_behind = bool(create.range_end) and since < revision  # so a response may be large
         self.compacted = compacted  # its events have no previous state
         oldest = max(compacted, base + 2 if base else 0)
         self.watcher = None
@@ -118,6 +120,7 @@ class Watch:
         except CompactedError as error:
             self.close()
             self.end = {"canceled": True, "compact_revision": error.revision + 2}
+        self.is_behind = self.waiter is None and size > 0
         if not events:
             return None
         self.idle = False
@@ -188,7 +191,7 @@ class WatchStream:
         shared: Watches,
         caller: Caller,
         receive: Callable[[], WatchRequest | None],
-        room: Callable[[], Awaitable[None]] = pace,
+        room: Callable[[], Awaitable[None]] = pace_small,
     ) -> None:
         self.shared = shared
         self.engine = shared.operations.engine
@@ -229,9 +232,11 @@ class WatchStream:
                             await self.skip_unchanged(request.create_request)
                         if response := self.respond(request):
                             yield response
+                    if self.ready and next(iter(self.ready)).is_behind:
+                        await pace()
                     while self.memory.is_full():
                         await self.memory.room()
-                        await pace()
+                        await pace_small()
                     for response in self.work():
                         yield response
                         del response  # or it would stay in memory until the next one
@@ -240,7 +245,7 @@ class WatchStream:
                     else:
                         self.idle = loop.create_future()
                         await self.idle
-                await pace()
+                await pace_small()
                 lost.result()
         finally:
             if not lost.cancel():
@@ -251,7 +256,7 @@ class WatchStream:
             while self.watches:
                 self.watches.popitem()[1].close()
                 if self.watches:
-                    await pace()
+                    await pace_small()
 
     async def skip_unchanged(self, create: WatchCreateRequest) -> None:
         """If a watch starts before the history but has missed nothing, start it there instead."""

@@ -29,6 +29,7 @@ from dengine._server.http.routes import Routes, Table
 from dengine._server.http.tokens import Tokens
 from dengine._server.route_table import HEALTH, protected
 from dengine._system.files import Files
+from dengine._system.pacing import pace_small
 from dengine.errors import Error, OutcomeUnknownError, RequestError
 
 if TYPE_CHECKING:
@@ -142,7 +143,7 @@ class Health:
             "/replica": {"GET": lambda _: self.check_response(node.is_replica)},
             "/ready": {"GET": lambda _: self.check_response(node.is_ready)},
             "/health": {"GET": lambda _: as_json(self.state("latency"))},
-            "/metrics": {"GET": lambda _: Response(self.metrics.text(), CONTENT_TYPE)},
+            "/metrics": {"GET": self.send_metrics},
             "/admin/members": {"GET": lambda _: as_json(node.overview()["members"])},
             "/admin/status": {"GET": lambda _: as_json(self.overview())},
             "/admin/snapshot": {"GET": self.send_snapshot, "POST": self.take_snapshot},
@@ -200,6 +201,10 @@ class Health:
                 if seconds < EXPIRY_WARNING_S
             ],
         }
+
+    async def send_metrics(self, _: Request) -> Response:
+        await pace_small()
+        return Response(self.metrics.text(), CONTENT_TYPE)
 
     def check_response(self, is_ok: Callable[[], bool]) -> Response:
         """Return 200 or 503, with the node's status as the body."""

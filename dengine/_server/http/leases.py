@@ -23,10 +23,12 @@ from dengine._security.permissions import (
 )
 from dengine._server.http.handler import Request, Response, idempotency_key, problem_response
 from dengine._server.http.ranges import abbreviated, consistency, number, text_of
+from dengine._system.pacing import SMALL_BYTES, pace
 from dengine.errors import RequestError
 
 PAGE = 1000  # leases per response if no limit is given
 MAX_PAGE = 10_000
+LEASE_BYTES = 64  # about what a lease takes in a page
 
 
 class BinaryKey(TypedDict):
@@ -127,9 +129,9 @@ class Leases:
         start = number("start", params, 2**63 - 1) or 1
         limit = number("limit", params, MAX_PAGE)
         limit = PAGE if limit is None else limit
-        found = await leases.leases(
-            self.engine, start - 1, limit + 1, consistency=consistency(params)
-        )
+        await self.engine._pin(consistency=consistency(params))
+        await pace(limit * LEASE_BYTES)
+        found = await leases.leases(self.engine, start - 1, limit + 1, consistency="eventual")
         summaries = [
             LeaseSummary(id, seconds(ttl), seconds(left), count) for id, ttl, left, count in found
         ]
@@ -143,7 +145,9 @@ class Leases:
             raise RequestError("key must not be empty; use /item/KEY")
         authorize(request.caller, "get", key)
         # In two steps, or all reads that wait together would copy their values at once.
-        await self.engine._pin(consistency=consistency(params))
+        pin = await self.engine._pin(consistency=consistency(params))
+        if (size := pin.scan(b"", key, key + b"\0").size()) > SMALL_BYTES:
+            await pace(size)
         found = await leases.item(self.engine, key, consistency="eventual")
         if found is None:
             return missing("key", self.engine)

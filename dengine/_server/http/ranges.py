@@ -24,6 +24,7 @@ from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, PAGE_ITEMS
 from dengine._security.permissions import authorize
 from dengine._server.http.handler import Request, Response, error_response
 from dengine._server.response_memory import SMALL, require_room, response_memory
+from dengine._system.pacing import SMALL_BYTES, pace
 from dengine.errors import Error, OverloadedError, RequestError, UnavailableError
 
 if TYPE_CHECKING:
@@ -74,11 +75,13 @@ class Ranges:
         if query.export:  # writes may have been applied since that pin was taken
             pin, export = self.engine._driver.core.kv.pin(), Export(self.engine._driver)
         headers = {"Vary": "Accept", "Dengine-Revision": str(pin.revision)}
+        part = KEYS if query.keys or query.count else PAIRS
+        scan = pin.scan(prefix, start, end, limit=query.limit, reverse=query.reverse, part=part)
+        if (size := scan.size()) > SMALL_BYTES:
+            await pace(size)
         if query.count:
             body = await count_response(Range(prefix, start, end, query.limit), pin)
             return Response(body, headers=headers)
-        part = KEYS if query.keys else PAIRS
-        scan = pin.scan(prefix, start, end, limit=query.limit, reverse=query.reverse, part=part)
         if not query.lines:
             items = listing(scan, MAX_PAGE_ITEMS, PAGE_BYTES)
             body = b'{"items":[%b],%b' % (items, summary(scan, pin.revision)[1:])

@@ -27,6 +27,7 @@ from dengine._server.response_memory import (
     current_hold,
     response_memory,
 )
+from dengine._system.pacing import TINY_BYTES, pace, pace_small
 from dengine.errors import OverloadedError
 
 INTERNAL_ERROR = problem_response(
@@ -35,6 +36,7 @@ INTERNAL_ERROR = problem_response(
     500,
 )
 WRITE_BYTES = 2 * SMALL  # at once; more than a stream's usual piece
+RENEWALS = ("/leases/renew", "/lease/keepalive")  # however many, they are small requests
 WAIT_S = 1.0  # for memory; then the client is told to retry
 
 logger = logging.getLogger("dengine.http")
@@ -50,6 +52,8 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
             "idempotency-key" in request.headers or request.path == PUTS_PATH
         ):
             write_expires_ms.set(writer.expires_ms)
+        if len(request.body) > TINY_BYTES:  # before the deadline is checked
+            await pace(0 if request.path.endswith(RENEWALS) else len(request.body))
         while True:  # as in `Hold.run`, which would add two coroutines to every request
             if is_keyed and writer.is_late:
                 return writer.send_problem(Problem.PROPOSED_NOTHING)  # see idempotency.py
@@ -105,6 +109,7 @@ async def write_large(writer: ResponseWriter, data: bytes) -> None:
         writer.write(data[at : at + WRITE_BYTES])
         if (writable := writer.writable()) is not None:
             await writable
+            await pace_small()  # sending frees memory, for which other requests may be waiting
 
 
 async def stream(
@@ -125,7 +130,7 @@ async def stream(
     if response.head_first:
         writer.write(start)
     try:
-        sent = await write_pieces(writer, start, pieces, chunked, response.endless)
+        sent = await write_pieces(writer, start, pieces, chunked, response)
         if response.size not in (None, sent):
             raise ValueError(f"the handler produced {sent} bytes instead of {response.size}")
     except asyncio.CancelledError:
@@ -142,16 +147,19 @@ async def write_pieces(
     start: bytes,
     pieces: AsyncGenerator[bytes, None],
     chunked: bool,
-    endless: bool,
+    response: Response,
 ) -> int:
     """Write the pieces as the client reads them and return their total size. The head is sent with
     the first piece, so that an earlier failure can still produce an error response."""
     sent = 0
     memory = response_memory()
     hold = current_hold()
+    # A watch waits behind large requests only to encode a large event, and a backup never does.
+    is_urgent = response.endless or response.size is not None
     async for piece in pieces:
+        size = len(piece)
         if piece:  # an empty chunk would end the response
-            sent += len(piece)
+            sent += size
             if chunked:
                 piece = b"%x\r\n%b\r\n" % (len(piece), piece)
             if not writer.started:
@@ -163,8 +171,10 @@ async def write_pieces(
             del piece
         await (writer.writable() or asyncio.sleep(0))
         # An endless stream waits for room itself, and results are freed only by sending them.
-        if not (endless or hold.is_final):
+        if not (response.endless or hold.is_final):
             await memory.room(hold.size)
+        if size > TINY_BYTES:
+            await pace(0 if is_urgent else size)
     return sent
 
 

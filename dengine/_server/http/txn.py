@@ -16,7 +16,7 @@ from dengine._core.calls.writes import TxnResult, Write
 from dengine._core.http.access import UNRESTRICTED
 from dengine._core.http.body import without_bom
 from dengine._core.http.txn_json import EXAMPLE, PUTS, read_puts, read_txn, response_parts
-from dengine._core.store.txn import estimate_results, evaluate, is_read_only
+from dengine._core.store.txn import estimate_results, evaluate, is_read_only, results_size
 from dengine._core.store.txn_builder import (
     build_delete_range,
     build_txn,
@@ -41,6 +41,7 @@ from dengine._server.http.handler import (
 from dengine._server.http.ranges import number, text_of
 from dengine._server.response_memory import current_hold, reserve_results
 from dengine._system.clock import monotonic
+from dengine._system.pacing import SMALL_BYTES, pace
 from dengine.errors import Error, RequestError, TooLargeError
 
 if TYPE_CHECKING:
@@ -77,6 +78,8 @@ class Transactions:
                 result = await read(self.engine, request, command, consistency)
             else:
                 result = await commit(self.engine, request, command)
+                if (size := results_size(result.results)) > SMALL_BYTES:
+                    await pace(size)
         except Error as error:
             if isinstance(error, TooLargeError) and error.outcome not in OUTCOMES:
                 return problem_response(f"{sentence(str(error))}.", "transaction_too_large", 413)
@@ -196,11 +199,13 @@ async def read(
     """Run a read-only transaction. Unlike a write, it can wait for memory when its turn comes."""
     idempotency_key(request)  # a retry reads again, but the key must be valid
     await engine._pin(consistency=consistency)
-    kv = engine._driver.core.kv
+    core = engine._driver.core
+    if (size := estimate_results(core.kv, command)) > SMALL_BYTES:
+        await pace(size)
     hold = current_hold()
-    hold.reserve(estimate_results(kv, command))
+    hold.reserve(size)
     hold.is_final = True
-    return writes.txn_result(*evaluate(kv, command))
+    return writes.txn_result(*evaluate(core.kv, command))
 
 
 async def commit(engine: EngineBase, request: Request, command: bytes, index: int = 0) -> TxnResult:

@@ -22,6 +22,7 @@ from dengine._security.permissions import authorize
 from dengine._server.http.handler import Request, Response, error_response, problem_response
 from dengine._server.http.ranges import abbreviated, check, flag, number, problem_of
 from dengine._server.response_memory import response_memory
+from dengine._system.pacing import SMALL_BYTES, TINY_BYTES, pace
 from dengine.errors import ClosedError, CompactedError, Error, RequestError, UnavailableError
 
 EVENTS = "text/event-stream"
@@ -107,6 +108,8 @@ class WatchHandler:
                 found = watch.step()
                 if isinstance(found, Event):
                     sent = found.revision
+                    if (size := self.size_of(found)) > TINY_BYTES:
+                        await pace(size)
                     text = self.text(found, previous)
                     hold = memory.share(id(text), len(text)) if len(text) > PIECE else None
                     del found
@@ -139,6 +142,13 @@ class WatchHandler:
         finally:
             hold = None  # a traceback may keep this frame
             watch.close()
+
+    def size_of(self, event: Event) -> int:
+        """Return the bytes of an event. One that is encoded already counts as small."""
+        last_event, _, text = self.last
+        if last_event is event:
+            return min(len(text), SMALL_BYTES)
+        return sum(len(each.key) + len(each.value or b"") for each in event.changes)
 
     def text(self, event: Event, previous: bool) -> bytes:
         last_event, last_previous, text = self.last

@@ -14,14 +14,16 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from dengine._core.calls import leases
 from dengine._core.node import status
 from dengine._core.shared.past import pin_at
-from dengine._core.shared.reads import pinned_page
+from dengine._core.shared.reads import pinned_page, range_size
+from dengine._core.store.scan import Part
 from dengine._local.ranges import Range
 from dengine._local.watches import EngineWatch
 from dengine._model.arguments import CONSISTENCIES
-from dengine._model.types import Event
+from dengine._model.types import MAX_PAGE_ITEMS, Event
 from dengine._recipes.transact import RevisionGoneError
 from dengine._server.response_memory import Backlog
 from dengine._shared.handshake import OPTIONAL_PIN
+from dengine._system.pacing import SMALL_BYTES, must_wait, pace
 from dengine.errors import Error, RequestError
 
 if TYPE_CHECKING:
@@ -122,7 +124,7 @@ class Calls:
     def close(self) -> None:
         self.on_close()
         self.on_close = self.on_resume = lambda: None  # a stream refers to this object
-        for task in self.tasks:
+        for task in filter(None, (*self.tasks, self.backlog.waiting)):
             task.cancel()
         self.server.transports.discard(self.transport)
         self.handle.connections -= 1
@@ -140,8 +142,15 @@ class Calls:
         return True
 
     # -------------------------------------------------------------------------------------- reads
-    def read_pin(self, call: Call, id: int, revision: int, read: Callable[[Pin], object]) -> object:
-        """Read from a pin. Rebuild it first if this process does not have it."""
+    def read_pin(
+        self,
+        call: Call,
+        id: int,
+        revision: int,
+        read: Callable[[Pin], object],
+        size: Callable[[Pin], int],
+    ) -> object:
+        """Read about `size` bytes from a pin. Rebuild it first if this process does not have it."""
         pins = self.handle.pins
 
         async def read_later(pin: Pin | None) -> object:
@@ -154,19 +163,25 @@ class Calls:
                         f"{revision}, which it no longer has; read again"
                     )
                 pins[id] = pin
+            await pace(size(pin))
             await self.backlog.memory.room()
             self.connection.respond(call.id, read(pin))  # at once, so that the result is counted
             return STREAM
 
         if (pin := pins.get(id)) is None or pin.revision != revision:
             return read_later(None)
-        return read_later(pin) if self.backlog.memory.is_full() else read(pin)
+        is_late = size(pin) > SMALL_BYTES and must_wait()
+        return read_later(pin) if is_late or self.backlog.memory.is_full() else read(pin)
 
     def do_pinned_entry(self, call: Call, id: int, revision: int, key: bytes) -> object:
-        return self.read_pin(call, id, revision, lambda pin: pin.entry(key))
+        def size(pin: Pin) -> int:
+            return pin.scan(b"", key, key + b"\0").size()
+
+        return self.read_pin(call, id, revision, lambda pin: pin.entry(key), size)
 
     def do_count(self, call: Call, id: int, revision: int, of: list[Any]) -> object:
-        return self.read_pin(call, id, revision, Range(*of).count)
+        size = partial(range_size, of=of, part=Part.KEYS, limit=MAX_PAGE_ITEMS)
+        return self.read_pin(call, id, revision, Range(*of).count, size)
 
     def do_page(
         self,
@@ -181,7 +196,8 @@ class Calls:
         def read(pin: Pin) -> object:
             return pinned_page(self.node.driver, pin, id, of, part, limit, max_bytes)
 
-        return self.read_pin(call, id, revision, read)
+        size = partial(range_size, of=of, part=part, limit=limit)
+        return self.read_pin(call, id, revision, read, size)
 
     # ------------------------------------------------------------------ leases, locks and machines
     def do_renew(self, call: Call, ids: list[int]) -> Awaitable[list[int]]:
@@ -218,7 +234,8 @@ class Calls:
         self.on_close()
         self.on_close = watch.close
         await watch.begin()
-        stream = WatchStream(self.connection, call.id, watch, self.server.watches)
+        is_behind = key is None and watch.revision < self.node.driver.core.kv.revision
+        stream = WatchStream(self.connection, call.id, watch, self.server.watches, is_behind)
         self.on_resume = stream.send_events
         self.on_close = stream.close
         return STREAM
@@ -268,8 +285,14 @@ class WatchStream:
     """
 
     def __init__(
-        self, connection: Connection, id: int, watch: EngineWatch, streams: set[WatchStream]
+        self,
+        connection: Connection,
+        id: int,
+        watch: EngineWatch,
+        streams: set[WatchStream],
+        is_behind: bool,
     ) -> None:
+        self.is_behind = is_behind  # it watches a range from the past, and has not caught up yet
         self.connection = connection
         self.id = id
         self.watch = watch
@@ -286,18 +309,18 @@ class WatchStream:
         if self.waiter is not None:
             self.watch.remove_waiter(self.waiter)
             self.waiter = None
+        backlog = self.connection.calls.backlog
         try:
             for _ in range(limit):
-                if (
-                    self.connection.paused
-                    or self.watch.closed
-                    or self.connection.calls.backlog.must_wait()
-                ):
+                if self.connection.paused or self.watch.closed or backlog.must_wait():
+                    return
+                if self.is_behind and backlog.is_late():
                     return
                 if isinstance(found := self.watch.step(), Event):
                     self.sent = found.revision
                     self.connection.respond(self.id, found, False)
                 elif found is not None:
+                    self.is_behind = False
                     self.waiter = found
                     found.add_done_callback(lambda _: self.send_events())
                     return

@@ -6,7 +6,8 @@ from collections import Counter
 import pytest
 import uvloop
 
-from dengine._server.etcd import pacing
+from dengine._server.etcd.slots import Slots
+from dengine._system import pacing
 
 
 def test_burst_is_spread_over_iterations(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -56,7 +57,7 @@ def test_postponed_tasks_run_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_cancelled_waiters_do_not_keep_slots() -> None:
     async def main() -> None:
-        slots, entered = pacing.Slots(1), []
+        slots, entered = Slots(1), []
 
         async def enter(number: int) -> None:
             async with slots:
