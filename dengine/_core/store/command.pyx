@@ -6,7 +6,7 @@ from dengine._core.base.fields cimport (NEWER_FORMAT, Reader, Writer, put_bytes,
                                         put_u8, read_from, take_u32, take_u64, take_u8)
 from dengine._core.base.interfaces cimport MAX_COMMAND, MAX_KEY, MAX_VALUE, V2_MAX_VALUE, unlikely
 from dengine._core.store.leases cimport LEASE_TTL_MAX, is_lock_key, is_valid_custom_id
-from dengine._core.store.tokens cimport MAX_NAME, MAX_TOKEN, TOKEN_DIGEST
+from dengine._core.store.tokens cimport MAX_NAME, MAX_TOKEN, REPLACE, TOKEN_DIGEST
 from dengine._core.store.txn_codec cimport (TIME_BYTES, Parts, check_parts, parts_only_delete,
                                             take_parts)
 
@@ -193,6 +193,8 @@ cdef bint only_deletes(const char *p, size_t n, bint reads) noexcept nogil:
         return False
     if c.op == TXN:
         return parts_only_delete(c.changes, reads)
+    if c.op == TOKEN:                           # a revocation
+        return c.compare == REPLACE and c.value_size == 0
     if c.op != BATCH:
         return c.op == DELETE or c.op == DELETE_IF or c.op == REVOKE or c.op == UPGRADE
     for _ in range(c.count):
