@@ -137,6 +137,12 @@ def warnings_for(directory: Path, specs: list[CertSpec]) -> list[str]:
                 f"{certificate_file(directory, spec.name)} is no longer valid for "
                 f"{', '.join(lost)}; if that is a mistake, issue it again with all hosts"
             )
+    others = {path.stem for path in directory.glob("*.crt")} - {AUTHORITY, *(s.name for s in specs)}
+    if due := sorted(name for name in others if is_due(directory, name)):
+        found.append(
+            f"these certificates in {directory} also expire within {RENEW_DAYS} days: "
+            f"{', '.join(due)}; renew those that are in use, since nodes watch only their own"
+        )
     if is_due(directory, AUTHORITY):
         found.append(
             f"the CA in {certificate_file(directory, AUTHORITY)} expires within {RENEW_DAYS} "
