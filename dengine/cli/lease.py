@@ -6,13 +6,12 @@ import json
 from collections.abc import Mapping
 
 import click
-from rich.table import Table
 
 from dengine._model.arguments import MAX_TTL_S, MIN_TTL_S
 from dengine.cli.arguments import Group, Seconds
 from dengine.cli.kv import connection, open_client
 from dengine.cli.listing import escape
-from dengine.cli.output import console, print_error
+from dengine.cli.output import print_error
 from dengine.client._commands import leases
 from dengine.client._commands.kv import idempotency_header
 
@@ -100,12 +99,13 @@ def list_leases(endpoint: str, timeout: float, *, as_json: bool) -> None:
         for row in rows:
             click.echo(json.dumps(row))
         return
-    table = Table("id", "ttl", "remaining", "keys", box=None)
-    for row in rows:
-        table.add_row(
-            str(row["id"]), f"{row['ttl']:g} s", f"{row['remaining']:g} s", str(row["count"])
-        )
-    console().print(table)
+    lines = [("id", "ttl", "remaining", "keys")] + [
+        (str(row["id"]), f"{row['ttl']:g} s", f"{row['remaining']:g} s", str(row["count"]))
+        for row in rows
+    ]
+    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+    for line in lines:  # a table of rich takes a millisecond per row
+        click.echo(f" {'  '.join(map(str.ljust, line, widths))} ")
 
 
 def exit_not_found(*missing: int) -> None:
