@@ -11,6 +11,7 @@ import os
 import re
 import time
 from collections.abc import AsyncGenerator, Callable, Mapping, Set
+from functools import partial
 from inspect import isawaitable
 from typing import TYPE_CHECKING, Protocol
 
@@ -25,7 +26,7 @@ from dengine._server.http.handler import Handler, Request, Response, as_json, pr
 from dengine._server.http.metrics import CONTENT_TYPE, Metrics, Requests, Status
 from dengine._server.http.page import Page
 from dengine._server.http.ranges import flag
-from dengine._server.http.routes import Routes, Table
+from dengine._server.http.routes import Respond, Routes, Table
 from dengine._server.http.tokens import Tokens
 from dengine._server.route_table import HEALTH, protected
 from dengine._system.files import Files
@@ -57,6 +58,7 @@ PUBLIC = (
     "level",
     "version",
 )
+CHECKS = (b"/primary", b"/replica", b"/ready", b"/health")
 CHANGES = ("add", "promote", "remove", "replace")  # membership changes
 BOOLEANS = {"": "0", "false": "0", "no": "0", "true": "1", "yes": "1"}
 
@@ -105,14 +107,10 @@ class Health:
         self.metrics = Metrics(node, http)
         self.stopping = False  # if set, of the checks only /health returns 200
         self.page = Page(self.overview, lambda: self.stopping)
+        table = protected(HEALTH, self.routes(), admission)
         self.server = HttpServer(
             None,
-            find=Routes(
-                protected(HEALTH, self.routes(), admission),
-                Problem.NO_CHECK,
-                admission,
-                self.audited,
-            ).find,
+            find=partial(find, Routes(table, Problem.NO_CHECK, admission, self.audited)),
             guard=None if admission is None else admission.guard,
             single_request=True,
             names=names,
@@ -300,6 +298,14 @@ class Health:
         except OSError as error:
             return problem_response(str(error), "no_snapshot", 503)
         return Response(pieces(self.node.files, path), "application/octet-stream", size=size)
+
+
+def find(
+    routes: Routes, method: bytes, target: bytes, fields: list[tuple[bytes, bytes]]
+) -> Respond | None:
+    """Serve a check with OPTIONS like one with GET. HAProxy sends that unless told otherwise."""
+    is_check = method == b"OPTIONS" and target.partition(b"?")[0] in CHECKS
+    return routes.find(b"GET" if is_check else method, target, fields)
 
 
 def parse_node_id(name: str, text: str) -> int:
