@@ -71,6 +71,9 @@ class Diagnostics:
         self._unreachable: dict[int, _Unreachable] = {}
         self._limiter = LogRateLimiter()
         self._checked = 0.0
+        self._checked_cpu = 0.0  # the CPU time of the node's thread at that check
+        self._ticked_cpu = 0.0  # and at the last tick
+        self.longest_delay_s = 0.0  # of a tick, in that CPU time
         self._slow = False  # whether the disk was slow at the last check
         self._unavailable: str | None = None  # why the node could not serve at the last check
         self._transfers: set[tuple[int, int]] = set()  # (receiver, index) at the last check
@@ -173,14 +176,27 @@ class Diagnostics:
         ]
 
     # ---------------------------------------------------------------------------- disk and time
+    def note_tick(self, interval_s: float) -> None:
+        """Measure how long work in the node's thread has delayed a timer with this interval."""
+        before, self._ticked_cpu = self._ticked_cpu, time.thread_time()
+        if before:
+            self.longest_delay_s = max(self.longest_delay_s, self._ticked_cpu - before - interval_s)
+
     def check(self, expected_s: float, disk_s: float, where: str) -> None:
         """Detect pauses and a slow disk.
 
         Must be called every `expected_s`. `disk_s` is how long the pending sync has taken so far.
         """
-        now = time.monotonic()
-        paused = now - self._checked - expected_s
-        if self._checked and paused > SLOW_S:
+        now, cpu = time.monotonic(), time.thread_time()
+        paused = max(0, now - self._checked - expected_s) if self._checked else 0
+        if paused > SLOW_S and cpu - self._checked_cpu > paused / 2:
+            self.report(
+                logging.WARNING,
+                f"this node was busy for {paused:.1f} s and could not respond: its thread was "
+                "serving requests or running other code; look for costly requests in this log",
+                "busy",
+            )
+        elif paused > SLOW_S:
             self.report(
                 logging.WARNING,
                 f"this node was paused for {paused:.1f} s and could not "
@@ -188,8 +204,8 @@ class Diagnostics:
                 "blocked, or other code held its thread or the GIL",
                 "paused",
             )
-            disk_s -= paused  # the sync may have finished during the pause
-        self._checked = now
+        disk_s -= paused  # the sync may have finished meanwhile
+        self._checked, self._checked_cpu = now, cpu
         before, self._slow = self._slow, disk_s > SLOW_S
         if self._slow and not before:
             self.report(

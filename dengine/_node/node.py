@@ -236,6 +236,7 @@ class Node:
 
     def _tick(self) -> None:
         self._timers["tick"] = self.loop.call_later(TICK_S, self._tick)
+        self.diagnostics.note_tick(TICK_S)
         self.driver.run()
         self._log_warnings()
         self.diagnostics.check_transfers(self.id, status.snapshot_transfers(self.driver))
@@ -679,8 +680,12 @@ class Node:
 
     def status(self) -> NodeStatus:
         """Return the data for /health."""
+        report = status.report(self.driver)
+        counters, delay_us = report["counters"], round(self.diagnostics.longest_delay_s * 1e6)
+        counters["longest_turn_us"] = max(counters["longest_turn_us"], delay_us)
+        counters["longest_turn_wall_us"] = max(counters["longest_turn_wall_us"], delay_us)
         return {
-            **status.report(self.driver),
+            **report,
             "version": VERSION,
             "ready": self.is_ready(),
             "unreached": self.diagnostics.unreachable(),
