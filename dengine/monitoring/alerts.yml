@@ -41,6 +41,30 @@ groups:
             while it has a quorum."
           runbook: docs/troubleshooting.md#denginenodeunavailable
 
+      - alert: DengineElections
+        # A rolling restart changes the term at most once for each of up to seven voters.
+        expr: max by (job) (changes(dengine_term[30m])) > 7
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has changed its leader {{ $value }} times in half an hour"
+          description: "Look for busy, paused or disconnected nodes in the logs. Writes pause during
+            each election."
+          runbook: docs/troubleshooting.md#dengineelections
+
+      - alert: DengineRequestsFailing
+        # A full disk or memory (507) has its own alerts, and 501 is the caller's mistake.
+        expr: sum by (job, instance, code) (
+            rate(dengine_http_requests_total{status=~"500|503|504"}[2m])
+            or rate(dengine_grpc_requests_total{code=~"Internal|ResourceExhausted|Unavailable"}[2m])
+          ) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} keeps failing requests with
+            {{ $labels.code }}"
+          description: "If that is a limit, the node's log names the clients that meet it."
+          runbook: docs/troubleshooting.md#denginerequestsfailing
+
       - alert: DengineLag
         # Measured in time, not entries, because the nodes are scraped at different moments.
         expr: dengine_applied < on (job) group_left () max by (job) (dengine_commit offset 1m)

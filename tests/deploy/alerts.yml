@@ -28,6 +28,34 @@ tests:
     promql_expr_test:
       - {expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 1h}
 
+  - name: a rolling restart, and clients that wait for locks
+    interval: 15s
+    input_series:
+      - {series: 'dengine_term{job="b", instance="1"}', values: '3x8 4x8 5x8 6x8 7x8 8x8 9x8 10x100'}
+      - {series: 'dengine_http_requests_total{job="b", instance="1", status="503", code="stopped"}',
+         values: '0x8 0+500x20 0x150'}
+      - {series: 'dengine_http_requests_total{job="b", instance="1", status="409", code="lock_held"}',
+         values: '0+500x180'}
+      - {series: 'dengine_grpc_requests_total{job="b", instance="1", code="DeadlineExceeded"}',
+         values: '0+500x180'}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 40m}
+
+  - name: repeated elections, and requests that keep failing
+    interval: 1m
+    input_series:
+      - {series: 'dengine_term{job="a", instance="1"}', values: '1+1x20'}
+      - {series: 'dengine_http_requests_total{job="a", instance="1", status="503", code="overloaded"}',
+         values: '0+1x20'}
+      - {series: 'dengine_grpc_requests_total{job="a", instance="1", code="ResourceExhausted"}',
+         values: '0+1x20'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="DengineElections"}', value: 1}
+          - {labels: '{alertname="DengineRequestsFailing"}', value: 2}
+
   - name: no leader for longer than an election takes
     interval: 15s
     input_series:
