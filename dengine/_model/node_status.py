@@ -122,3 +122,4 @@ class AdminStatus(Overview):
     cluster_name: str
     tls: TlsStatus | None
     access_required: bool
+    recent_refusals: list[str]  # the codes of the limits that requests have met in the last minute

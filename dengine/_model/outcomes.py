@@ -570,6 +570,16 @@ def fence_error(name: bytes, token: int, now: int | None = None) -> LeaseLostErr
     )
 
 
+# The codes of the outcomes that mean that a request has met a limit.
+LIMIT_CODES = frozenset(
+    OUTCOMES[name].code
+    for name in (
+        *("DISK_FULL", "NO_MORE_KEYS", "TOO_BUSY", "TOO_MANY_CONNECTIONS", "TOO_MANY_WATCHES"),
+        *("BODY_TOO_LARGE", "KEY_TOO_LARGE", "VALUE_TOO_LARGE", "TOO_MUCH_AT_ONCE"),
+    )
+)
+
+
 # ------------------------------------------------------------------------------ transactions
 Operations = Sequence[Mapping[str, Any]]  # the comparisons or the operations of a transaction
 

@@ -35,6 +35,7 @@ LOGGERS = (
     "dengine",
     "dengine.audit",
     "dengine.cache",
+    "dengine.clients",
     "dengine.contrib",
     "dengine.engine",
     "dengine.http",

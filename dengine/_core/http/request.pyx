@@ -432,14 +432,13 @@ cdef class RequestReader:
                 r.problem = BAD_JSON
                 self.detail = str(error)
                 return None
-            key = post.key
+            key = self.key = post.key
             value = post.value
         elif r.kind == PUT_KEY and self.body is not None:
             value = bytes(self.body)
         if PyBytes_GET_SIZE(key) == 0:
             r.problem = EMPTY_KEY
         elif unlikely(post is not None and self.auth.guard is not None):
-            self.key = key
             self.detail = self.auth.current_caller().denial(WRITE, key, None)
             if self.detail is not None:
                 r.problem = FORBIDDEN

@@ -51,7 +51,6 @@ cdef class Slot(Waiter):
     cdef bint fenced            # a write with a fencing token
     cdef bint has_plus          # as in Request
     # With a guard: the Authorization header, and the token records at the last permission check.
-    # Writes then also have `key` set.
     cdef bytes authorization
     cdef dict records
     cdef Caller caller          # according to those records
@@ -208,6 +207,7 @@ cdef class HttpServer:
     cdef dict handled           # number of handler responses by (status, code)
     cdef object find            # see RequestReader
     cdef public object translate    # see put_translated; None for RFC 9457 problems
+    cdef object on_refusal      # called with a code, method, token, address and path; or None
     cdef object memory          # the node's ResponseMemory, or None
     cdef object names           # host names of this node, for the cross-site check
     cdef Guard guard            # None if access control is off

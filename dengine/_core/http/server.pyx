@@ -29,9 +29,9 @@ from dengine._core.http.headers cimport check_preconditions
 from dengine._core.http.request cimport (BODY, CLOSING, DELETE_KEY, ENDED, GET_KEY, HEAD, IDLE,
                                          Limits, Request)
 from dengine._core.http.response cimport (CLOSE, CONFLICTED, FORBIDDEN, HAS_STOPPED,
-                                          HEADERS_TOO_LARGE, LARGE, NO_TOKEN, NONE, NOT_CHANGED,
-                                          OMITTED, TIMED_OUT, TOO_MANY_CONNECTIONS, large,
-                                          pop_since, put, put_detailed, put_explained,
+                                          HEADERS_TOO_LARGE, LARGE, NO_KEY, NO_TOKEN, NONE,
+                                          NOT_CHANGED, OMITTED, TIMED_OUT, TOO_MANY_CONNECTIONS,
+                                          large, pop_since, put, put_detailed, put_explained,
                                           put_not_modified, put_outcome, put_problem,
                                           put_translated, refresh_date)
 from dengine._core.store.command cimport DELETE, GET, KEYED, PUT, TXN
@@ -39,7 +39,7 @@ from dengine._core.store.command cimport DELETE, GET, KEYED, PUT, TXN
 from dengine._core.http.access import UNRESTRICTED
 from dengine._core.http.response import head_of, title
 from dengine._core.http.tasks import Tasks
-from dengine._model.outcomes import DEADLINE_PASSED, OUTCOMES
+from dengine._model.outcomes import DEADLINE_PASSED, LIMIT_CODES, OUTCOMES
 from dengine._system.backend import PORTABLE
 
 cdef extern from "<sys/ioctl.h>" nogil:
@@ -60,6 +60,7 @@ logger = logging.getLogger("dengine.http")
 TLS_CLOSE_S = 0.1
 PLUS_IN_LOCK = OUTCOMES["NO_LEASE"].what + " (in ?lock=, + is a plus sign; write a space as %20)"
 KIND_NAMES = ("other", "get", "post", "put", "delete")
+METHODS = ("a request", "GET", "POST", "PUT", "DELETE")
 
 
 @cython.final
@@ -145,11 +146,7 @@ cdef class ResponseWriter:
     @property
     def peer(self) -> str:
         """The client's address as seen by this node."""
-        if self.slot is None:
-            return ""
-        self.slot.connection.record_origin()
-        peer = self.slot.connection.origin[0]
-        return str(peer[0]) if isinstance(peer, tuple) else ""
+        return "" if self.slot is None else address_of(self.slot.connection)
 
     @property
     def secure(self) -> bool:
@@ -532,8 +529,7 @@ cdef class Connection(RequestSink):
         slot.command = command
         slot.fenced = r.fenced
         slot.has_plus = r.has_plus
-        if unlikely(self.server.guard is not None):
-            slot.key = self.reader.key
+        slot.key = self.reader.key
         self.buffered += PyBytes_GET_SIZE(command)
         self.reader.pending_bytes[0] += PyBytes_GET_SIZE(command)
         return 0
@@ -615,6 +611,8 @@ cdef class Connection(RequestSink):
         cdef size_t before = server.out.size
         server.put_error(self.reader.request.shape, problem, self.reader.detail)
         server.counts[self.reader.request.kind][problem] += 1
+        note_problem(self, problem, self.reader.request.kind, self.reader.key,
+                     self.reader.auth.caller)
         if unlikely(self.reader.head is not None):
             self.record_trace(self.reader.head, title(problem), 0)
         if self.first is not None:
@@ -802,7 +800,7 @@ cdef class Connection(RequestSink):
 
     cdef int handler_done(self, Slot slot, bytes last) except -1:
         """Complete a handler's slot with the last bytes of its response."""
-        slot.writer.slot = None
+        slot.writer.slot = slot.writer.task = None      # the task's context refers to the writer
         slot.writer = None
         self.buffered += PyBytes_GET_SIZE(last) - PyBytes_GET_SIZE(slot.command)
         slot.command = None
@@ -852,6 +850,8 @@ cdef class Connection(RequestSink):
 
     cdef int complete(self, Slot slot, int problem, size_t before) except -1:
         self.server.counts[slot.kind][problem] += 1
+        if unlikely(problem):
+            note_problem(self, problem, slot.kind, slot.key, slot.caller)
         if unlikely(slot.head is not None):
             self.record_trace(slot.head, title(problem),
                               now_us() - slot.begun_us if slot.op != GET and slot.begun_us else 0)
@@ -979,6 +979,25 @@ cdef class Connection(RequestSink):
         return 0
 
 
+cdef int note_problem(Connection connection, int problem, uint8_t kind, bytes key,
+                      Caller caller) except -1:
+    """Report a request that compiled code has refused at a limit."""
+    if problem == NO_KEY or connection.server.on_refusal is None:
+        return 0
+    _, code = title(problem)
+    if code in LIMIT_CODES and connection.transport is not None:
+        connection.server.on_refusal(
+            code, METHODS[kind], "" if caller is None else caller.name, address_of(connection),
+            b"" if key is None else b"/kv/" + key)
+    return 0
+
+
+cdef str address_of(Connection connection):
+    connection.record_origin()
+    peer = connection.origin[0]
+    return str(peer[0]) if isinstance(peer, tuple) else ""
+
+
 cdef inline bint must_stream(HttpServer server, const Item *item) noexcept:
     """Return whether a value is left to `stream_large`. If not, count it toward the budget."""
     if item.value_size > LARGE or server.spent > LOOP_BUDGET:
@@ -1032,7 +1051,8 @@ cdef class HttpServer:
             size_t max_body_bytes=1572864, size_t max_key_bytes=4096,
             size_t max_value_bytes=1 << 20, size_t waiting_bytes=1 << 26,
             uint64_t late_ms=18000, uint64_t expires_after_ms=19500, uint32_t grace_ms=1000,
-            object names=frozenset(), Guard guard=None, object trace=None, object memory=None):
+            object names=frozenset(), Guard guard=None, object trace=None, object memory=None,
+            object on_refusal=None):
         cdef uint64_t sweep_ms = max(
             <uint64_t>10, min(<uint64_t>1000, header_timeout_ms // 8, idle_timeout_ms // 8))
         if guard is not None:                   # end watches soon after a token is revoked
@@ -1041,6 +1061,7 @@ cdef class HttpServer:
         self.core = None if driver is None else driver.core
         self.find = find
         self.memory = memory
+        self.on_refusal = on_refusal
         self.single_request = single_request
         self.handled = {}
         self.combined = Counter()

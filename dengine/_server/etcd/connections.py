@@ -32,6 +32,7 @@ from dengine._core.http.http2 import (
     Usage,
 )
 from dengine._core.http.tasks import Task, Tasks
+from dengine._server import incidents
 from dengine._server.etcd import errors
 from dengine._server.etcd.errors import EtcdError
 from dengine._server.etcd.protobuf_encoding import PIECE_BYTES, decode
@@ -96,6 +97,11 @@ class Call:
         self.receiving = 0  # the sweep since which a request is incomplete
         self.stalled = self.sent = 0  # sweeps for which `stream.sent` stayed at `sent`
 
+    def origin(self) -> incidents.Origin:
+        token = "" if self.caller is None else self.caller.name
+        method = "a call" if self.method == "unknown" else self.method
+        return incidents.Origin(method, token, incidents.address_of(self.connection.transport))
+
     def poll(self, message: str, *, required: bool = False) -> Any:
         """Return the next request, or None. A `required` request must arrive in time."""
         stream, usage = self.stream, self.server.usage
@@ -148,6 +154,8 @@ class Call:
                         await asyncio.sleep(0)
                         await pace()
             self.stream.write(parts)
+            if size > incidents.COSTLY_BYTES and not self.endless:
+                incidents.note_costly(size)
         except OversizedError:
             raise EtcdError(errors.EXHAUSTED, "grpc: the response exceeds 4 GiB") from None
         finally:
@@ -189,6 +197,8 @@ class Call:
         if error is None:
             self.stream.finish()
         else:
+            if error.limit:
+                incidents.note_refusal(error.limit, self.origin())
             self.stream.finish(error.code, quote(error.message, UNESCAPED).encode())
         if self.stream.headers is None:
             self.server.counts[self.method, error.code if error else 0] += 1

@@ -44,11 +44,12 @@ logger = logging.getLogger("dengine.http")
 class EtcdError(Exception):
     """An error with the gRPC code and message that etcd would return."""
 
-    def __init__(self, code: int, message: str, detail: str = "") -> None:
+    def __init__(self, code: int, message: str, detail: str = "", *, limit: str = "") -> None:
         super().__init__(message)
         self.code = code
         self.message = message
         self.detail = detail  # information beyond etcd's fixed message
+        self.limit = limit  # if the request has met one, its code in the HTTP API
 
 
 def no_key() -> EtcdError:
@@ -65,16 +66,17 @@ def leader_unreachable() -> EtcdError:
 
 
 def too_large(detail: str) -> EtcdError:
-    return EtcdError(INVALID, "etcdserver: request is too large", detail)
+    return EtcdError(INVALID, "etcdserver: request is too large", detail, limit="body_too_large")
 
 
 def over_limit(limit: str) -> EtcdError:
     """Return the error for a limit that etcd does not have, so no client expects a fixed text."""
-    return EtcdError(INVALID, f"etcdserver: request is too large: {limit}", limit)
+    message = f"etcdserver: request is too large: {limit}"
+    return EtcdError(INVALID, message, limit, limit="transaction_too_large")
 
 
 def too_many_requests() -> EtcdError:
-    return EtcdError(EXHAUSTED, "etcdserver: too many requests")
+    return EtcdError(EXHAUSTED, "etcdserver: too many requests", limit="overloaded")
 
 
 def no_lease() -> EtcdError:
@@ -109,7 +111,7 @@ def to_etcd_error(error: Exception) -> EtcdError:
     if isinstance(error, TooLargeError):
         return (too_large if error.outcome == "VALUE_TOO_LARGE" else over_limit)(str(error))
     if isinstance(error, (NoSpaceError, NoMemoryError)):
-        return EtcdError(EXHAUSTED, "etcdserver: mvcc: database space exceeded")
+        return EtcdError(EXHAUSTED, "etcdserver: mvcc: database space exceeded", limit="no_space")
     if isinstance(error, OverloadedError):
         return too_many_requests()
     if isinstance(error, OutcomeUnknownError):

@@ -14,6 +14,7 @@ import msgspec
 
 from dengine._core.http.access import UNRESTRICTED, Caller
 from dengine._core.http.response import Problem
+from dengine._server import incidents
 from dengine._server.etcd import errors, operations
 from dengine._server.etcd.cluster import CLUSTER, SERVER
 from dengine._server.etcd.errors import EtcdError, to_etcd_error
@@ -311,6 +312,7 @@ def plain(text: str, status: int) -> Callable[[Request], Response]:
 
 
 def error_response(error: EtcdError) -> Response:
+    incidents.note_refusal(error.limit)
     return Response(error_body(error), status=STATUS[error.code], code=f"etcd_{error.code}")
 
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls import tokens
 from dengine._core.http.access import UNRESTRICTED, Caller
+from dengine._server import incidents
 from dengine._server.etcd import errors
 from dengine._server.etcd.connections import SMALL, Call, Server
 from dengine._server.etcd.errors import EtcdError, to_etcd_error
@@ -79,6 +80,7 @@ class Grpc:
             self.check_tokens(None)
 
     async def handle(self, call: Call) -> None:
+        incidents.current.set(call)
         try:
             stream = call.stream
             if stream.headers is not None:

@@ -27,6 +27,7 @@ from dengine._core.store.txn_builder import check_put, check_puts
 from dengine._model.outcomes import failure
 from dengine._recipes.locks import is_lock_key
 from dengine._security.permissions import restricted
+from dengine._server import incidents
 from dengine._server.etcd.errors import (
     INVALID,
     UNAVAILABLE,
@@ -607,6 +608,8 @@ def delete(request: DeleteRangeRequest) -> tuple[list[Native], Read]:
         if request.prev_kv and not request.range_end:
             before = [before] if before else []
         deleted = int(next(results.values))
+        if request.range_end:
+            incidents.note_deletion(deleted, incidents.describe_range(None, *span))
         if len(before) > deleted:  # lock keys are not deleted
             before = [row for row in before if not is_lock_key(row[ROW_KEY], row[ROW_LEASE])]
         return {

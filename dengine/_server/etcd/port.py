@@ -21,6 +21,7 @@ from dengine._server.etcd.native import (
     current_revision,
 )
 from dengine._server.http.routes import Routes
+from dengine._server.incidents import address_of
 from dengine._server.route_table import HEALTH, protected
 from dengine._system.logs import LogRateLimiter, with_count
 from dengine.config._schema import HISTORY_BYTES
@@ -111,7 +112,8 @@ class EtcdPort(Collector):
             return connection
         why = NO_GRPC if self.grpc is None else TOO_MANY
         if times := self.limiter.due(why):
-            logger.warning("%s", with_count(f"refused a gRPC client: {why}", times))
+            line = f"refused a gRPC client: {why}; it was at {address_of(transport)}"
+            logger.warning("%s", with_count(line, times))
         with suppress(RuntimeError):  # the HTTP server has already refused it
             transport.write(refusal(why))
         transport.close()

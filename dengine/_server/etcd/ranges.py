@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from dengine._core.calls import history
 from dengine._core.store.scan import Part
 from dengine._core.store.txn import results_size
+from dengine._server import incidents
 from dengine._server.etcd.errors import compacted, future_revision, no_key
 from dengine._server.etcd.native import (
     ROW_CREATE_REVISION,
@@ -129,6 +130,8 @@ async def select(
     limit = 0 if request.count_only else rows_needed(request)
     view = View(pin, span, current_hold())
     size = None if request.revision > 0 else size_of(pin, span)
+    if size is None or size > SMALL_BYTES:
+        incidents.note_range(*span)
     await pace(size)
     if request.revision > 0:
         check_revision(engine, request.revision, pin.revision)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls import history
 from dengine._core.calls.watch import TaskWatcher
+from dengine._server import incidents
 from dengine._server.etcd.native import (
     ROW_MOD_REVISION,
     ROW_VALUE,
@@ -314,6 +315,8 @@ class WatchStream:
 
     def create(self, request: WatchCreateRequest) -> WatchResponse:
         if reason := self.refusal(request):
+            if reason == TOO_MANY:
+                incidents.note_refusal("too_many_watches")
             return self.response(
                 NO_WATCH, None, {"created": True, "canceled": True, "cancel_reason": reason}
             )

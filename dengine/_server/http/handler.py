@@ -30,6 +30,7 @@ from dengine._core.http.access import UNRESTRICTED, Caller
 from dengine._core.http.request import query_parameters
 from dengine._core.http.response import REASONS, Problem
 from dengine._model.outcomes import OUTCOMES, sentence
+from dengine._server.incidents import Origin
 from dengine.errors import Error, RequestError, TooLargeError
 
 KEY = re.compile(r"[!-~]{1,255}")
@@ -50,6 +51,10 @@ class Request(msgspec.Struct, frozen=True):
     current_caller: Callable[[], Caller] = lambda: UNRESTRICTED  # authenticates again
     peer: str = ""  # the client's address
     secure: bool = False  # its connection uses TLS
+
+    def origin(self) -> Origin:
+        target = f"{self.path}?{self.query}" if self.query else self.path
+        return Origin(self.method, self.caller.name, self.peer, target)
 
     def parameters(self, *names: str) -> dict[str, str]:
         """Return the query parameters. Raise RequestError for unknown or repeated ones."""

@@ -28,6 +28,7 @@ from dengine._server.http.page import Page
 from dengine._server.http.ranges import flag
 from dengine._server.http.routes import Respond, Routes, Table
 from dengine._server.http.tokens import Tokens
+from dengine._server.incidents import recent_refusals
 from dengine._server.route_table import HEALTH, protected
 from dengine._system.files import Files
 from dengine._system.pacing import pace_small
@@ -182,6 +183,7 @@ class Health:
             "cluster_name": self.cluster,
             "tls": self.tls(),
             "access_required": self.access_required,
+            "recent_refusals": recent_refusals(),
         }
 
     def tls(self) -> TlsStatus | None:

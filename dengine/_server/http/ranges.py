@@ -22,6 +22,7 @@ from dengine._local.ranges import Range
 from dengine._model.arguments import CONSISTENCIES
 from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, PAGE_ITEMS
 from dengine._security.permissions import authorize
+from dengine._server import incidents
 from dengine._server.http.handler import Request, Response, error_response
 from dengine._server.response_memory import SMALL, require_room, response_memory
 from dengine._system.pacing import SMALL_BYTES, pace
@@ -162,6 +163,8 @@ async def count_response(key_range: Range, pin: Pin) -> bytes:
         if len(pin) > THREADED_COUNT
         else key_range.count(pin)
     )
+    if number > incidents.COSTLY_KEYS:
+        incidents.note_costly(number, "keys counted")
     return msgspec.json.encode({"count": number, "revision": pin.revision})
 
 

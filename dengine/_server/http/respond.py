@@ -8,8 +8,9 @@ from inspect import isawaitable
 from types import CoroutineType
 
 from dengine._core.calls.engine import write_expires_ms
-from dengine._core.http.response import Problem, head_of
+from dengine._core.http.response import Problem, head_of, title
 from dengine._core.http.server import ResponseWriter
+from dengine._server import incidents
 from dengine._server.http.handler import (
     PUTS_PATH,
     AbortResponse,
@@ -46,6 +47,7 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
     """Run the handler and send its response. If it raises, send a 500, or abort the connection if
     the response has already started."""
     current.set(hold := Hold())
+    incidents.current.set(request)
     try:
         writes = request.method not in ("GET", "HEAD")
         if is_keyed := writes and (
@@ -54,6 +56,8 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
             write_expires_ms.set(writer.expires_ms)
         if len(request.body) > TINY_BYTES:  # before the deadline is checked
             await pace(0 if request.path.endswith(RENEWALS) else len(request.body))
+            if len(request.body) > incidents.COSTLY_BYTES:
+                incidents.note_costly(len(request.body))
         while True:  # as in `Hold.run`, which would add two coroutines to every request
             if is_keyed and writer.is_late:
                 return writer.send_problem(Problem.PROPOSED_NOTHING)  # see idempotency.py
@@ -62,9 +66,10 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
                 if type(response) is CoroutineType or isawaitable(response):  # the first is faster
                     response = await response
                 if not isinstance(response, Response):
+                    incidents.note_refusal(title(response)[1])
                     return writer.send_problem(response)
-                if response.calls:
-                    writer.count(response.calls)
+                if response.calls or response.status >= 400:
+                    count(writer, response)
                 if isinstance(response.body, bytes):
                     if len(response.body) <= SMALL:
                         return writer.finish(response)
@@ -80,6 +85,7 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
         writer.abort()
     except Exception as error:
         if isinstance(error, OverloadedError) and not writer.started:
+            incidents.note_refusal("overloaded")
             return writer.finish(error_response(error, "overloaded"))
         logger.exception("%s %s: the request handler failed", request.method, request.path)
         if writer.started:
@@ -91,6 +97,14 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
             hold.release()
 
 
+def count(writer: ResponseWriter, response: Response) -> None:
+    """Count the calls that were combined in a request, and log those that have met a limit."""
+    if response.calls:
+        writer.count(response.calls)
+    for code in (response.code, *(code for _, status, code in response.calls if status >= 400)):
+        incidents.note_refusal(code)
+
+
 async def send_long(writer: ResponseWriter, response: Response) -> None:
     if not isinstance(response.body, bytes):
         async with aclosing(response.body) as pieces:
@@ -98,6 +112,8 @@ async def send_long(writer: ResponseWriter, response: Response) -> None:
     elif writer.head_only:
         writer.finish(response)
     else:
+        if len(response.body) > incidents.COSTLY_BYTES:
+            incidents.note_costly(len(response.body))
         writer.write(head_of(writer, response, len(response.body)))
         await write_large(writer, response.body)
         writer.end(b"", response.status, response.code)
@@ -175,6 +191,8 @@ async def write_pieces(
             await memory.room(hold.size)
         if size > TINY_BYTES:
             await pace(0 if is_urgent else size)
+    if sent > incidents.COSTLY_BYTES and not is_urgent:
+        incidents.note_costly(sent)
     return sent
 
 

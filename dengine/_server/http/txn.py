@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qs
 
 from msgspec.json import encode
@@ -27,6 +27,7 @@ from dengine._model.arguments import CONSISTENCIES
 from dengine._model.outcomes import OUTCOMES, sentence
 from dengine._recipes.deletions import delete_in_chunks
 from dengine._security.permissions import authorize, authorize_txn, restricted
+from dengine._server import incidents
 from dengine._server.http.handler import (
     INLINE_BYTES,
     Request,
@@ -78,6 +79,8 @@ class Transactions:
                 result = await read(self.engine, request, command, consistency)
             else:
                 result = await commit(self.engine, request, command)
+                if b"delete_range" in request.body:
+                    note_deletions(then if result.succeeded else otherwise, result.results)
                 if (size := results_size(result.results)) > SMALL_BYTES:
                     await pace(size)
         except Error as error:
@@ -117,6 +120,7 @@ class Deletions:
 
     async def __call__(self, request: Request) -> Response:
         revisions: list[int] = []  # of the commits so far
+        counts: list[int] = []  # of the keys that they deleted
 
         async def delete(count: int) -> int:
             command = build_delete_range(
@@ -125,6 +129,7 @@ class Deletions:
             started = monotonic()
             result = await commit(self.engine, request, command, len(revisions))
             revisions.append(result.revision)
+            counts.append(result.number)
             if expires_ms := write_expires_ms.get():  # a large range may take any time
                 seconds = min(monotonic() - started, MAX_COMMIT_S)
                 write_expires_ms.set(expires_ms + round(seconds * 1000))
@@ -144,10 +149,23 @@ class Deletions:
             deleted = await delete_in_chunks(delete, number("limit", fields, 10**18))
         except Error as error:
             return error_response(error, "bad_query")
+        finally:  # also if the client has not waited for the end
+            incidents.note_deletion(sum(counts))
         return Response(
             encode({"revision": revisions[-1], "deleted": deleted}),
             headers={"Dengine-Revision": str(revisions[-1])},
         )
+
+
+def note_deletions(operations: Operations, results: list[Any] | None) -> None:
+    """Log the ranges that a branch of a transaction has deleted."""
+    for operation, result in zip(operations, results or (), strict=False):
+        if (fields := operation.get("delete_range")) is not None:
+            bounds = map(fields.get, ("prefix", "start", "end"))
+            incidents.note_deletion(result, incidents.describe_range(*bounds))
+        elif (nested := operation.get("txn")) is not None:
+            succeeded, inner = result
+            note_deletions(nested.get("then" if succeeded else "otherwise", ()), inner)
 
 
 def as_gets(result: TxnResult) -> Counter[tuple[str, int, str]]:

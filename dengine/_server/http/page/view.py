@@ -105,7 +105,8 @@ def headline(state: AdminStatus, stopping: bool) -> tuple[str, str]:
     if state["unavailable"]:
         return f"Node {node} is unavailable because {state['unavailable']}", "bad"
     is_full = state["disk_full"] or state["memory_full"] or state["idempotency_full"]
-    return f"Node {leader} is the leader", "bad" if is_full else "good"
+    mark = "bad" if is_full else "warn" if state["recent_refusals"] else "good"
+    return f"Node {leader} is the leader", mark
 
 
 def is_joining(state: AdminStatus) -> bool:
@@ -163,6 +164,11 @@ def warnings_of(state: AdminStatus) -> Iterator[str]:
         yield "Memory is full: new data is rejected unless a majority of the nodes has room."
     if state["idempotency_full"]:
         yield "The table of idempotency results is full: writes with a new key are rejected."
+    if codes := state["recent_refusals"]:
+        yield (
+            f"In the last minute, this node has refused requests with {', '.join(codes)}. Its log "
+            "names the clients."
+        )
     if disk["busy_s"] > SLOW_S:
         yield (
             f"The disk is slow: an fsync has taken {disk['busy_s']:.0f} s so far. This node "

@@ -1,0 +1,113 @@
+"""Logs which client deleted a range, made a costly request or met a limit.
+
+These lines let an operator find the client and the prefix behind an incident. Their rate is bounded
+for each client, and for all together. They contain keys and the names of tokens, but no values.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from asyncio import BaseTransport
+from collections.abc import Hashable
+from contextvars import ContextVar
+from typing import NamedTuple, Protocol
+
+from dengine._model.outcomes import LIMIT_CODES
+from dengine._model.status_text import size
+from dengine._security.tokens import redacted
+from dengine._system.logs import LogRateLimiter, with_count
+
+COSTLY_BYTES = 128 << 10  # of a request or a response
+COSTLY_KEYS = 100_000  # in a count
+MAX_CHARS = 200  # of a key or a query
+LINES_PER_MINUTE = 20  # of each kind, for all clients together
+RECENT_S = 60.0  # how long the status page shows a refusal
+
+log = logging.getLogger("dengine.clients")
+
+
+class Origin(NamedTuple):
+    """Who sent a request."""
+
+    method: str  # of HTTP or gRPC
+    token: str  # its name; empty without access control
+    address: str
+    target: str | bytes = ""  # the path and query of an HTTP request
+
+
+class Request(Protocol):
+    def origin(self) -> Origin: ...
+
+
+current: ContextVar[Request] = ContextVar("request")  # that this task is serving
+ranges: ContextVar[tuple[Request | None, str]] = ContextVar("range", default=(None, ""))
+
+
+def note_deletion(count: int, what: str = "") -> None:
+    """Log that the current request has deleted a range. Large ones are limited apart from small."""
+    if count and (request := current.get(None)):
+        kind = "deleted", len(str(count))
+        text = f"deleted {count:,} keys{what and f' {what}'}"
+        report(logging.INFO, kind, request.origin(), text, burst=5)
+
+
+def note_costly(count: int, unit: str = "") -> None:
+    """Log that the current request or its response had this many bytes, or else of `unit`."""
+    if request := current.get(None):
+        amount = f"{count:,} {unit}" if unit else size(count)
+        reader, keys = ranges.get()  # a task may inherit the context of an earlier request
+        text = f"costly request, {amount}" + (f" {keys}" if reader is request else "")
+        report(logging.INFO, "costly", request.origin(), text, burst=1)
+
+
+def note_range(start: bytes, end: bytes | None) -> None:
+    """Remember for `note_costly` which keys the body of the current request asks for."""
+    ranges.set((current.get(None), describe_range(None, start, end)))
+
+
+def note_refusal(code: str, origin: Origin | None = None) -> None:
+    """Log a request, by default the current one, if `code` says that it met a limit."""
+    if code not in LIMIT_CODES:
+        return
+    if not code.endswith("too_large"):  # which concerns only that client
+        refusals[code] = time.monotonic()
+    if origin is None and (request := current.get(None)):
+        origin = request.origin()
+    if origin is not None:
+        report(logging.WARNING, ("refused", code), origin, f"refused with {code}", burst=2)
+
+
+def recent_refusals() -> list[str]:
+    """Return the codes of the node's limits that have refused a request in the last minute."""
+    return sorted(code for code, at in refusals.items() if at > time.monotonic() - RECENT_S)
+
+
+def describe_range(prefix: object = None, start: object = None, end: object = None) -> str:
+    bounds = {"with the prefix": prefix, "from": start, "up to": end}
+    return " ".join(f"{words} {quoted(key)}" for words, key in bounds.items() if key)
+
+
+def address_of(transport: BaseTransport) -> str:
+    peer = transport.get_extra_info("peername")
+    return str(peer[0]) if isinstance(peer, tuple) else ""
+
+
+def report(level: int, kind: Hashable, origin: Origin, what: str, burst: int) -> None:
+    times = by_client.due((kind, origin.method, origin.token, origin.address), burst=burst)
+    if times is None or overall.due(kind, burst=LINES_PER_MINUTE) is None:
+        return
+    token = f"the token {quoted(origin.token)}" if origin.token else "a client"
+    target = f" {quoted(origin.target)}" if origin.target else ""
+    line = f"{what}: {origin.method}{target} by {token} at {origin.address or 'a local socket'}"
+    log.log(level, "%s", with_count(line, times))
+
+
+def quoted(key: object) -> str:
+    text = redacted(key.decode(errors="backslashreplace") if isinstance(key, bytes) else str(key))
+    return repr(text if len(text) <= MAX_CHARS else f"{text[:MAX_CHARS]}…")
+
+
+by_client = LogRateLimiter()
+overall = LogRateLimiter()
+refusals: dict[str, float] = {}  # when each code was last used, in monotonic time
