@@ -23,6 +23,7 @@ from examples.ledger import Ledger
 from tests.cli.invoke import dengine as run
 from tests.support.cluster import ROOT, START_S, Cluster
 from tests.support.fake_node import Handler, Peer, drop
+from tests.support.manual import blocks
 from tests.support.requirements import needs_root
 from tests.support.volumes import needs_mounts, run_on_volume
 
@@ -571,3 +572,19 @@ def test_only_one_of_two_recovered_nodes_serves(tmp_path: Path) -> None:
         node.process = cluster.spawn(2)
         health = f"127.0.0.1:{cluster.nodes[1].health}"
         run("member", "add", 2, f"127.0.0.1:{node.raft}", "--promote", "--health", health, status=0)
+
+
+@pytest.mark.long
+def test_deleted_prefix_is_recovered_as_the_manual_says(tmp_path, monkeypatch):
+    [block] = [each for each in blocks(ROOT / "docs/backup.md") if "./scratch" in each.code]
+    monkeypatch.chdir(tmp_path)
+    cluster = Cluster(tmp_path, 1)
+    with cluster, dengine.Client(url := f"127.0.0.1:{cluster.nodes[1].http}") as db:
+        db.update({"orders/1": "tea", "orders/2": "milk", "stock/1": "old"})
+        run("backup", f"127.0.0.1:{cluster.nodes[1].health}", "dengine.backup", status=0)
+        db.delete_range(prefix="orders/")
+        db.update({"orders/3": "new", "stock/1": "new"})
+        script = f'set -e; dengine() {{ "{sys.executable}" -m dengine "$@"; }}\n{block.code}'
+        environment = os.environ | {"DENGINE_ENDPOINT": url, "PYTHONPATH": str(ROOT)}
+        subprocess.run(["sh", "-c", script], env=environment, check=True)
+        assert [value for _, value in db.items()] == [b"tea", b"milk", b"new", b"new"]
