@@ -17,6 +17,7 @@ DASHBOARD = json.loads((FILES / "dashboard.json").read_text())
 METRIC = re.compile(r"\b(?:dengine|process)_\w+")
 # Exported only by nodes that use TLS.
 TLS_ONLY = {"dengine_tls_certificate_expiry_timestamp_seconds"}
+GRPC_ONLY = {"dengine_grpc_requests_total"}
 
 
 def promtool(*command: str, stdin: str = "") -> "subprocess.CompletedProcess[str]":
@@ -50,7 +51,7 @@ def test_every_queried_metric_is_exported(metrics: str) -> None:
     kinds = dict(re.findall(r"^# TYPE (\w+) (\w+)$", metrics, re.MULTILINE))
     exported = {f"{name}_bucket" if kind == "histogram" else name for name, kind in kinds.items()}
     assert len(queried_metrics()) > 30
-    assert queried_metrics() - exported == TLS_ONLY
+    assert queried_metrics() - exported == TLS_ONLY | GRPC_ONLY
 
 
 @needs_program("promtool")

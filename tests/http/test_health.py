@@ -314,6 +314,10 @@ def test_routes() -> None:
         assert (await fetch(get(b"/x"))).code == "not_found"
         assert (await fetch(get(b"/health", b"Connection: Upgrade", b"Upgrade: h2c"))).status == 200
         assert (await fetch(request(b"POST", b"/primary"))).code == "method_not_allowed"
+        assert (await fetch(request(b"OPTIONS", b"/metrics"))).code == "method_not_allowed"
+        for path in (b"/primary", b"/replica", b"/ready", b"/health"):
+            checked = await fetch(request(b"OPTIONS", path))
+            assert checked.status == (await fetch(get(path))).status
         assert (await fetch(b"GET /primary HTTP/1.1\r\n\r\n")).code == "bad_host"
         assert (await fetch(b"GET /primary HTTP/1.1\r\nHost: a b\r\n\r\n")).code == "bad_host"
         assert (await fetch(get(b"/primary", b"A: " + b"x" * 9000))).code == "headers_too_large"

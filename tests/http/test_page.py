@@ -48,6 +48,7 @@ STATE: dict[str, Any] = {
     "cluster_name": "shop",
     "tls": None,
     "access_required": False,
+    "recent_refusals": [],
     "unreached": [],
     "events": [{"at": 0.0, "what": MARKUP}],
     "members": [
@@ -121,6 +122,7 @@ def test_follower_names_the_leader() -> None:
         ),
         ({"memory_full": True}, LEADER, "bad", "Memory is full"),
         ({"idempotency_full": True}, LEADER, "bad", "idempotency results is full"),
+        ({"recent_refusals": ["too_many_watches"]}, LEADER, "warn", "with too_many_watches"),
         ({"recovering": True}, LEADER, "warn", "its vote does not count"),
         ({"disk": {**STATE["disk"], "busy_s": 3.0}}, LEADER, "warn", "has taken 3 s so far"),
         ({"diverged": True}, "Node 2 must be replaced", "bad", "does not vote"),

@@ -100,3 +100,21 @@ def test_failure_is_reported_and_holds_up_no_other_task(run: Any) -> None:
         assert [type((await reports.get())["exception"]) for _ in range(2)] == [ValueError] * 2
 
     run(test)
+
+
+def test_many_tasks_start_in_order_over_several_iterations() -> None:
+    async def handler(number: int) -> None:
+        started.append(number)
+
+    async def main() -> None:
+        tasks = Tasks(asyncio.get_running_loop())
+        for number in range(1000):
+            tasks.create_task(handler(number))
+        await asyncio.sleep(0)
+        assert 0 < len(started) < 200
+        for _ in range(10):
+            await asyncio.sleep(0)
+
+    started: list[int] = []
+    asyncio.run(main())
+    assert started == list(range(1000))

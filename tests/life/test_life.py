@@ -12,6 +12,8 @@ import pytest
 
 from tests.chaos.ground import missing
 from tests.life import closing, follow, handover, locks, memory, once, outcomes, soak
+from tests.life.bursts import campaign as bursts
+from tests.life.bursts import table as burst_table
 from tests.support.cluster import ROOT, Cluster, eventually, request
 
 pytestmark = pytest.mark.long
@@ -136,3 +138,13 @@ def test_isolate() -> None:
     )
     assert done.returncode == 0, done.stdout + done.stderr
     assert "violations               []" in done.stdout
+
+
+@pytest.mark.timing
+def test_bursts(tmp_path: Path) -> None:
+    chosen = ("GET /kv, 10,000 keys", "GET /kv/{key}, 57 kB", "scan", "Txn")
+    with bursts.target(tmp_path, tls=False) as cluster:
+        for burst in (each for each in burst_table.bursts() if each.name in chosen):
+            result = cluster.run(burst._replace(connections=500))
+            assert (result.statuses, result.elections) == ({"200": 500}, 0), burst.name
+            assert not result.waits["locks lost"]

@@ -2416,4 +2416,14 @@ MUTANTS = {
             "tests/deployments/test_rollback.py::test_outcome_that_depends_on_the_field_is_decided_by_nodes_that_have_it",
         ),
     ),
+    1594: Mutant(
+        "a postponed range reads a later revision",
+        "The server",
+        ("tests/http/test_postponed.py::test_range_reads_the_revision_at_which_it_was_allowed",),
+    ),
+    1595: Mutant(
+        "a write's deadline is checked before it is postponed",
+        "The server",
+        ("tests/http/test_postponed.py::test_write_that_has_become_late_meanwhile_is_refused",),
+    ),
 }

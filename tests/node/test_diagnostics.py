@@ -188,6 +188,20 @@ def test_pause_is_not_blamed_on_the_disk(monkeypatch: pytest.MonkeyPatch) -> Non
     assert "was paused" in what
 
 
+def test_work_in_the_thread_is_neither_a_pause_nor_a_slow_disk(monkeypatch) -> None:
+    now = [100.0]
+    for clock in ("monotonic", "thread_time"):
+        monkeypatch.setattr(diagnostics.time, clock, lambda: now[0])
+    monitor = Diagnostics()
+    for seconds in (0.0, 1.2, 2.25):
+        now[0] += seconds
+        monitor.note_tick(0.25)
+        monitor.check(0.25, seconds, "/data/n1")
+    [(_, what)] = monitor.events
+    assert "was busy for 2.0 s" in what
+    assert monitor.longest_delay_s == pytest.approx(2.0)
+
+
 def test_slow_startup_is_logged_while_it_runs(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -72,3 +72,49 @@ def test_cancelled_waiters_do_not_keep_slots() -> None:
         assert (entered, slots.free) == ([2, 3], 1)
 
     uvloop.run(main())
+
+
+def test_small_work_does_not_wait_behind_large(monkeypatch: pytest.MonkeyPatch) -> None:
+    now, order = 1.0, []
+    monkeypatch.setattr(pacing, "monotonic", lambda: now)
+
+    async def work(size: int) -> None:
+        nonlocal now
+        await pacing.pace(size)
+        now += 0.01
+        order.append(size)
+
+    async def main() -> None:
+        await asyncio.gather(*map(work, [1 << 20] * 500 + [100] * 3))
+
+    uvloop.run(main())
+    assert order[:15].count(100) == 3
+
+
+def test_new_work_does_not_overtake_postponed_work(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each client sends its next request as soon as it has a response."""
+    now, served = 1.0, Counter[int]()
+    monkeypatch.setattr(pacing, "monotonic", lambda: now)
+
+    async def client(number: int) -> None:
+        nonlocal now
+        while served.total() < 1000:
+            await pacing.pace()
+            now += 0.004
+            served[number] += 1
+            await asyncio.sleep(0)
+
+    async def main() -> None:
+        await asyncio.gather(*map(client, range(100)))
+
+    uvloop.run(main())
+    assert max(served.values()) - min(served.values()) <= 3
+
+
+def test_charged_work_ends_an_iteration() -> None:
+    async def main() -> None:
+        pacing.charge(2 * pacing.ITERATION_S)
+        assert pacing.must_wait()
+        await pacing.pace_small()
+
+    uvloop.run(main())

@@ -352,6 +352,12 @@ def test_init_renews_certificates_that_are_due(days: int) -> None:
     assert (hosts("n1"), done.stderr) == ({"a", "kv.test"}, "")
 
 
+def test_renewal_names_the_other_certificates_that_are_due() -> None:
+    dengine("certificates", "--days", "10", "n1=db1", "n2=db2", "--client", "web")
+    assert "days: n2, web;" in dengine("certificates", "--force", "n1").stderr
+    assert "also expire" not in dengine("certificates", "--force", "n2", "web").stderr
+
+
 def test_init_warns_of_what_it_cannot_renew() -> None:
     init = ("init", "--secure", "--hosts", HOST, "--for", "local", "--force")
     sign_with(new_ca("old", 5))
