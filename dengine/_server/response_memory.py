@@ -31,6 +31,7 @@ SMALL = 64 << 10  # bytes; about what any connection may buffer
 CHECK_S = 0.01  # between checks for room, while anything waits for it
 WAKES = 256  # streams resumed per check
 STALLED_S = 2.0  # without reading, before an attached process must give up its memory
+READ_COST_S = 0.0002  # what a large read of an attached process counts for in an iteration
 FEW_OLD_BYTES = 1 << 20  # of replaced values, which a pin may keep even if memory is full
 T = TypeVar("T")
 
@@ -268,27 +269,28 @@ class Backlog:
         self.retry: asyncio.TimerHandle | None = None
         self.timer: asyncio.TimerHandle | None = None
         self.waiting: asyncio.Task[None] | None = None  # for a turn among the large requests
-        self.has_turn = False
+        self.has_turn = self.has_worked = False
 
-    def must_postpone(self) -> bool:
-        """Return whether large work waits for memory or time. If so, `resume` will be called."""
-        return self.must_wait() or self.is_late()
+    def take_turn(self) -> bool:
+        """Return whether large work may start, as `pace` would. If not, `resume` will be called.
 
-    def is_late(self) -> bool:
-        """The counterpart of `pace`. If it returns True, `resume` will be called."""
-        if self.has_turn:
-            self.has_turn = False
-            return False
-        if not pacing.must_wait():
-            return False
-        if self.waiting is None:
+        A read may run later, when it is allowed, so the work is charged in advance.
+        """
+        if self.has_turn:  # the first step of a turn is certain, so that all continue eventually
+            may_start = not (self.has_worked and pacing.is_late(self.loop))
+            self.has_worked = True
+        else:
+            may_start = not pacing.must_wait()
+        if may_start:
+            pacing.charge(READ_COST_S)
+        elif self.waiting is None:
             self.waiting = self.loop.create_task(self.resume_in_turn())
-        return True
+        return may_start
 
     async def resume_in_turn(self) -> None:
         await pacing.pace()
         self.waiting = None
-        self.has_turn = True
+        self.has_turn, self.has_worked = True, False
         self.resume()
         self.has_turn = False
 

@@ -46,6 +46,11 @@ cdef enum:
     POLL_BYTES = 16 << 10       # received at once while polling
     TURN_US = 200               # of polling and serving, before the event loop gets a turn
 
+cdef enum CallState:
+    STARTED = 0
+    NEEDS_CONSISTENCY = 1       # a read that the driver has to allow
+    POSTPONED = 2               # a large read that waits for its turn
+
 cdef object pack = msgpack.Encoder(enc_hook=encode_model).encode
 cdef object unpack = msgpack.Decoder(tuple[str, tuple]).decode
 cdef dict READS = reads.READS
@@ -60,7 +65,6 @@ cdef class Pending(Waiter):
     cdef uint32_t id
     cdef uint32_t weight                # in the connection's `in_flight`
     cdef bint is_txn                    # a read whose `key` is a transaction
-    cdef size_t size                    # of a transaction's expected results
     cdef uint64_t pin                   # the ID under which a read pins its revision, or 0
     cdef tuple call                     # for a read, a function of reads.pyx and its arguments
     cdef object hold                    # the memory for large results, or None
@@ -80,7 +84,7 @@ cdef class Connection:
     cdef list responses                 # not yet passed to the transport
     cdef size_t response_bytes
     cdef dict pins                      # of the handle, by ID
-    cdef list confirmed                 # reads that are allowed, and wait for the process or their turn
+    cdef list confirmed                 # reads that may be served once the process reads again
     cdef uint32_t in_flight
     cdef readonly bint paused           # the process is not reading its responses
     cdef bint reading
@@ -175,8 +179,8 @@ cdef class Connection:
         if self.transport is None:
             return
         self.scheduled = True
-        while self.confirmed and not self.paused and not self.calls.backlog.must_postpone():
-            self.serve_read(self.confirmed.pop(0))
+        while self.confirmed and not self.paused and not self.calls.backlog.must_wait():
+            self.respond_to_read(self.confirmed.pop())
         while not (blocked := self.paused or self.in_flight + len(self.confirmed) >= MAX_IN_FLIGHT):
             head = <const RequestHead *>(<const char *>self.received + at)
             if end - at < sizeof(RequestHead):
@@ -197,20 +201,24 @@ cdef class Connection:
             (self.transport.pause_reading if blocked else self.transport.resume_reading)()
 
     cdef bint start(self, const RequestHead *head) except -1:
-        """Start a request. Return False if it must wait for memory."""
+        """Start a request. Return False if it must wait for memory or its turn, and with it all
+        later ones of the connection."""
         cdef size_t size
         cdef const char *body = <const char *>(head + 1)
         cdef Pending pending
+        if head.kind == READ and unlikely(self.has_large_value(body, head.size)):
+            if not self.calls.backlog.take_turn():
+                return False
         if head.kind == READ and self.core.may_read(head.policy):
             count_instant(&self.core.results.reads)
-            self.respond_with_value(head.id, body, head.size, head.session.id, True)
+            self.respond_with_value(head.id, body, head.size, head.session.id)
             return True
         pending = Pending.__new__(Pending)
         pending.connection = self
         pending.id = head.id
         if head.kind == CALL:
-            if not self.start_call(head, pending):
-                return True
+            if (state := self.start_call(head, pending)) != NEEDS_CONSISTENCY:
+                return state == STARTED
         elif head.kind == READ:
             pending.op = GET
             pending.policy = head.policy
@@ -227,8 +235,10 @@ cdef class Connection:
                 pending.command = encode_in_session(body, head.size, <const char *>&head.session)
         pending.weight = 1 if pending.call is None else HEAVY
         if pending.op == TXN or pending.is_txn:
-            size = pending.size = estimate_results(self.core.kv, pending.command or pending.key)
+            size = estimate_results(self.core.kv, pending.command or pending.key)
             pending.weight = HEAVY + size // WEIGHT_BYTES
+            if size > SMALL and not self.calls.backlog.take_turn():
+                return False
             if size > LARGE:
                 if self.calls.backlog.must_wait():
                     return False
@@ -239,28 +249,40 @@ cdef class Connection:
         self.driver.submit(pending)
         return True
 
-    cdef bint start_call(self, const RequestHead *head, Pending pending) except -1:
-        """Return whether it is a read that has to wait for its consistency."""
+    cdef bint has_large_value(self, const char *key, uint32_t size) noexcept:
+        cdef const Item *item = NULL if self.core.kv.torn else self.core.kv.get(key, size)
+        return item != NULL and item.value_size > SMALL
+
+    cdef int start_call(self, const RequestHead *head, Pending pending) except -1:
+        """Return a CallState."""
         try:
             name, args = <tuple>unpack((<const char *>(head + 1))[:head.size])
             if name == "unpin":
                 self.pins.pop(*args, None)
-                return self.send_result(head.id, None)
+                self.send_result(head.id, None)
+                return STARTED
+            read = READS.get(name)
+            is_large = (read is not None and not self.core.kv.torn
+                        and size_of(self.driver, read, args) > SMALL)
         except Exception as error:
-            return self.send_result(head.id, error)
-        if (read := READS.get(name)) is None:
+            self.send_result(head.id, error)
+            return STARTED
+        if is_large and not self.calls.backlog.take_turn():
+            return POSTPONED
+        if read is None:
             if head.id != 0:
                 self.in_flight += HEAVY
             self.calls.start(head.id, name, args, head.policy, head.timeout_ms / 1000.0,
                              (<const char *>&head.session)[:sizeof(SessionFields)])
-            return False
+            return STARTED
         pending.op = GET
         pending.call = (read, args)
         pending.policy = LINEARIZABLE if name == "lock_position" else head.policy
         if not self.core.may_read(pending.policy):
-            return True
+            return NEEDS_CONSISTENCY
         count_instant(&self.core.results.reads)
-        return self.respond_to_read(pending)
+        self.respond_to_read(pending)
+        return STARTED
 
     # -------------------------------------------------------------------------------- responses
     cdef int finish(self, Pending pending, const Outcome *outcome) except -1:
@@ -269,6 +291,8 @@ cdef class Connection:
         self.in_flight -= pending.weight
         if self.transport is None:
             return 0
+        if pending.is_txn and outcome.status == OK:
+            return self.respond_to_txn(pending)
         if pending.op == GET and outcome.status == OK:
             return self.respond_to_read(pending)
         if unlikely(outcome.status > CONFLICT):
@@ -297,40 +321,18 @@ cdef class Connection:
         return self.add(&head, body)
 
     cdef int respond_to_read(self, Pending pending) except -1:
-        """Serve a read that is allowed, or defer it. A later result is at least as fresh."""
-        if pending.is_txn:
-            if pending.size > SMALL and self.calls.backlog.is_late():
-                return self.defer(pending)
-        elif pending.call is None:
-            if self.paused:
-                return self.defer(pending)
-            return self.respond_with_value(pending.id, pending.key, len(pending.key), pending.pin,
-                                           True)
-        elif self.paused or self.calls.backlog.must_wait() or (
-                self.is_large(pending) and self.calls.backlog.is_late()):
-            read, args = pending.call
-            if read in LARGE_READS:
-                return self.defer(pending)
-            if read is reads.first_page:        # its revision must not wait
-                pending.call = read, (*args[:len(args) - 1], 0)
-        return self.serve_read(pending)
-
-    cdef bint is_large(self, Pending pending) except -1:
-        read, args = pending.call
-        try:
-            return not self.core.kv.torn and size_of(self.driver, read, args) > SMALL
-        except (TypeError, ValueError, IndexError, OverflowError):      # the read reports that
-            return False
-
-    cdef int serve_read(self, Pending pending) except -1:
-        if pending.is_txn:
-            return self.respond_to_txn(pending)
         if pending.call is None:
-            return self.respond_with_value(pending.id, pending.key, len(pending.key), pending.pin,
-                                           False)
+            if self.paused:                     # a later value is at least as fresh
+                return self.defer(pending)
+            return self.respond_with_value(pending.id, pending.key, len(pending.key), pending.pin)
         if unlikely(self.core.table == NULL or self.core.kv.torn):      # the node is stopping
             return 0
         read, args = pending.call
+        if self.paused or self.calls.backlog.must_wait():
+            if read in LARGE_READS:
+                return self.defer(pending)
+            if read is reads.first_page:        # its revision must not wait
+                args = (*args[:len(args) - 1], 0)
         try:
             result = read(self.driver, self.pins, *args)
         except Exception as error:
@@ -343,7 +345,7 @@ cdef class Connection:
         return 0
 
     cdef int respond_with_value(self, uint32_t id, const char *key, uint32_t size,
-                                uint64_t pin, bint may_defer) except -1:
+                                uint64_t pin) except -1:
         cdef Core core = self.core
         cdef Pending pending
         cdef ResponseHead head
@@ -352,8 +354,7 @@ cdef class Connection:
             return 0
         item = core.kv.get(key, size)
         head = head_of(0, id, core.kv.revision, 0, MISSING)
-        if (item != NULL and unlikely(item.value_size > LARGE) and may_defer
-                and self.calls.backlog.must_postpone()):
+        if item != NULL and unlikely(item.value_size > LARGE) and self.calls.backlog.must_wait():
             pending = Pending.__new__(Pending)
             pending.id = id
             pending.key = key[:size]

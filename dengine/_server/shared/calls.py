@@ -305,7 +305,7 @@ class WatchStream:
         streams.add(self)
         self.send_events()
 
-    def send_events(self, limit: int = EVENTS_PER_STEP) -> None:
+    def send_events(self, limit: int = EVENTS_PER_STEP, is_paced: bool = True) -> None:
         if self.waiter is not None:
             self.watch.remove_waiter(self.waiter)
             self.waiter = None
@@ -314,7 +314,7 @@ class WatchStream:
             for _ in range(limit):
                 if self.connection.paused or self.watch.closed or backlog.must_wait():
                     return
-                if self.is_behind and backlog.is_late():
+                if is_paced and self.is_behind and not backlog.take_turn():
                     return
                 if isinstance(found := self.watch.step(), Event):
                     self.sent = found.revision
@@ -334,7 +334,7 @@ class WatchStream:
     def report_progress(self, only_if_read: bool = False) -> None:
         """Send all events and the position. `only_if_read` skips a process that is not reading."""
         if not only_if_read:
-            self.send_events(1 << 20)
+            self.send_events(1 << 20, is_paced=False)
         if (
             not self.watch.closed
             and self.watch.revision > self.sent
