@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import time
 from asyncio import BaseTransport
+from collections import deque
 from collections.abc import Hashable
 from contextvars import ContextVar
 from typing import NamedTuple, Protocol
@@ -94,9 +95,14 @@ def address_of(transport: BaseTransport) -> str:
 
 
 def report(level: int, kind: Hashable, origin: Origin, what: str, burst: int) -> None:
-    times = by_client.due((kind, origin.method, origin.token, origin.address), burst=burst)
-    if times is None or overall.due(kind, burst=LINES_PER_MINUTE) is None:
+    now = time.monotonic()
+    logged = logged_at.setdefault(kind, deque(maxlen=LINES_PER_MINUTE))
+    if len(logged) == LINES_PER_MINUTE and now < logged[0] + 60:
         return
+    times = by_client.due((kind, origin.method, origin.token, origin.address), burst=burst)
+    if times is None:
+        return
+    logged.append(now)
     token = f"the token {quoted(origin.token)}" if origin.token else "a client"
     target = f" {quoted(origin.target)}" if origin.target else ""
     line = f"{what}: {origin.method}{target} by {token} at {origin.address or 'a local socket'}"
@@ -109,5 +115,5 @@ def quoted(key: object) -> str:
 
 
 by_client = LogRateLimiter()
-overall = LogRateLimiter()
+logged_at: dict[Hashable, deque[float]] = {}  # the times of the latest lines of each kind
 refusals: dict[str, float] = {}  # when each code was last used, in monotonic time

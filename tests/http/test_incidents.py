@@ -141,9 +141,9 @@ def test_runaway_writer_is_named_and_can_be_revoked(tmp_path):
 
 
 def test_rate_is_bounded_for_one_client_and_for_many(monkeypatch, caplog):
-    for name in ("by_client", "overall"):
-        monkeypatch.setattr(incidents, name, LogRateLimiter())
-    monkeypatch.setattr(incidents, "refusals", {})
+    monkeypatch.setattr(incidents, "by_client", LogRateLimiter())
+    for name in ("logged_at", "refusals"):
+        monkeypatch.setattr(incidents, name, {})
     caplog.set_level(logging.INFO)
     for number in range(1000):
         incidents.note_refusal("overloaded", Origin("PUT", "one", "10.0.0.1", f"/kv/{number}"))
