@@ -205,6 +205,7 @@ def test_json_ranges_take_turns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
                 return await Engine._pin(port.engine, **more)
 
             running = [0]
+            await port.engine.put("a", bytes(20_000))  # a small range needs no turn
             monkeypatch.setattr(port.engine, "_pin", slow_pin)
             found = await asyncio.gather(
                 *(port("kv/range", key=b64("a"), range_end=b64("b")) for _ in range(100))

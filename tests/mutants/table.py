@@ -2426,4 +2426,11 @@ MUTANTS = {
         "The server",
         ("tests/http/test_postponed.py::test_write_that_has_become_late_meanwhile_is_refused",),
     ),
+    1596: Mutant(
+        "a postponed write is applied after its Dengine-Deadline",
+        "The server",
+        (
+            "tests/node/test_postponed.py::test_deadline_of_a_write_without_a_key_is_checked_after_the_wait",
+        ),
+    ),
 }

@@ -24,7 +24,7 @@ cdef class Caller:
     cdef Driver driver          # for looking up leases; set by Guard.authenticate
 
     cpdef bint may(self, uint8_t permission, bytes key) except -1
-    cdef bint equals(self, Caller other) except -1
+    cpdef bint equals(self, Caller other) except -1
     # Check the permission for all keys in [low, high); a `high` of None is unbounded.
     cpdef bint may_all(self, uint8_t permission, bytes low, bytes high) except -1
     # Check the permission for every key attached to the lease, in the locally applied state.

@@ -23,6 +23,7 @@ class Caller:
     prefixes: tuple[bytes, ...]
 
     def __init__(self, name: str, permissions: int, prefixes: tuple[bytes, ...]) -> None: ...
+    def equals(self, other: Caller) -> bool: ...
     def may(self, permission: int, key: bytes) -> bool:
         """Return whether the caller has any of the given permissions on the key."""
 

@@ -41,7 +41,7 @@ cdef class Caller:
         self.permissions = permissions
         self.prefixes = prefixes
 
-    cdef bint equals(self, Caller other) except -1:
+    cpdef bint equals(self, Caller other) except -1:
         return (self.name == other.name and self.permissions == other.permissions
                 and self.prefixes == other.prefixes)
 

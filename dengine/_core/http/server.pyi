@@ -55,6 +55,8 @@ class ResponseWriter:
     def current_caller(self) -> Caller:
         """Authenticate again, against the current token records."""
 
+    def refuse_if_expired(self) -> bool:
+        """Refuse the request if its Dengine-Deadline has passed by now, and return whether so."""
     def write(self, data: bytes) -> None:
         """Write part of the response."""
 

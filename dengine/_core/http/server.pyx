@@ -124,6 +124,14 @@ cdef class ResponseWriter:
     def expires_ms(self) -> int:
         return 0 if self.slot is None else expires_ms(self.slot)
 
+    def refuse_if_expired(self) -> bool:
+        cdef Slot slot = self.slot
+        if slot is None or not 0 < slot.client_expires_ms <= replicated_ms(slot.connection.server):
+            return False
+        slot.connection.server.mark_dirty(slot.connection)
+        refuse_expired(slot.connection, slot)
+        return True
+
     def write(self, bytes data not None):
         cdef Connection connection
         if self.slot is None:

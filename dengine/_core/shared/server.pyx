@@ -243,6 +243,11 @@ cdef class Connection:
                 if self.calls.backlog.must_wait():
                     return False
                 pending.hold = self.calls.backlog.hold(size)
+            if (size > SMALL and pending.is_txn and not self.in_flight
+                    and self.core.may_read(LINEARIZABLE)):      # before writes that waited for it
+                count_instant(&self.core.results.reads)
+                self.respond_to_txn(pending)
+                return True
         self.in_flight += pending.weight
         pending.begun_us = self.core.io.now_us(self.core.io.ctx)
         pending.deadline_us = pending.begun_us + <uint64_t>head.timeout_ms * 1000
@@ -250,7 +255,9 @@ cdef class Connection:
         return True
 
     cdef bint has_large_value(self, const char *key, uint32_t size) noexcept:
-        cdef const Item *item = NULL if self.core.kv.torn else self.core.kv.get(key, size)
+        if self.core.kv.torn:
+            return False
+        cdef const Item *item = self.core.kv.get(key, size)
         return item != NULL and item.value_size > SMALL
 
     cdef int start_call(self, const RequestHead *head, Pending pending) except -1:

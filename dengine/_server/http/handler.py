@@ -29,7 +29,7 @@ import msgspec
 from dengine._core.http.access import UNRESTRICTED, Caller
 from dengine._core.http.request import query_parameters
 from dengine._core.http.response import REASONS, Problem
-from dengine._model.outcomes import OUTCOMES, sentence
+from dengine._model.outcomes import OUTCOMES, failure, sentence
 from dengine._server.incidents import Origin
 from dengine.errors import Error, RequestError, TooLargeError
 
@@ -55,6 +55,11 @@ class Request(msgspec.Struct, frozen=True):
     def origin(self) -> Origin:
         target = f"{self.path}?{self.query}" if self.query else self.path
         return Origin(self.method, self.caller.name, self.peer, target)
+
+    def require_same_caller(self) -> None:
+        """Raise UnavailableError if the token has changed, for a read that has waited."""
+        if not self.caller.equals(self.current_caller()):
+            raise failure("NO_LEADER", what="the token was changed while the request waited")
 
     def parameters(self, *names: str) -> dict[str, str]:
         """Return the query parameters. Raise RequestError for unknown or repeated ones."""

@@ -108,6 +108,7 @@ class Leases:
     async def get(self, request: Request) -> Response:
         params = request.raw_parameters("consistency")
         found = await read_lease(self.engine, request.caller, id_of(request), consistency(params))
+        request.require_same_caller()
         if found is None:
             return missing("lease", self.engine)
         id, ttl, left, keys = found
@@ -131,6 +132,7 @@ class Leases:
         limit = PAGE if limit is None else limit
         await self.engine._pin(consistency=consistency(params))
         await pace(limit * LEASE_BYTES)
+        request.require_same_caller()
         found = await leases.leases(self.engine, start - 1, limit + 1, consistency="eventual")
         summaries = [
             LeaseSummary(id, seconds(ttl), seconds(left), count) for id, ttl, left, count in found
@@ -148,6 +150,7 @@ class Leases:
         pin = await self.engine._pin(consistency=consistency(params))
         if (size := pin.scan(b"", key, key + b"\0").size()) > SMALL_BYTES:
             await pace(size)
+            request.require_same_caller()
         found = await leases.item(self.engine, key, consistency="eventual")
         if found is None:
             return missing("key", self.engine)

@@ -92,7 +92,7 @@ class Machines:
             summary = getattr(error, "summary", None)  # set for an exception in a query
             return error_response(error if summary is None else RequestError(summary), "bad_call")
         if (size := self.sizes.get((machine, name), SMALL_BYTES)) > TINY_BYTES:
-            await pace(size)
+            await pace(0 if changes else size)  # a committed write does not wait behind reads
         packed = request.headers.get("accept") == MSGPACK
         try:
             body = (msgspec.msgpack if packed else msgspec.json).encode(

@@ -56,6 +56,8 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
             write_expires_ms.set(writer.expires_ms)
         if len(request.body) > TINY_BYTES:  # before the deadline is checked
             await pace(0 if request.path.endswith(RENEWALS) else len(request.body))
+            if writer.refuse_if_expired():
+                return None
             if len(request.body) > incidents.COSTLY_BYTES:
                 incidents.note_costly(len(request.body))
         while True:  # as in `Hold.run`, which would add two coroutines to every request

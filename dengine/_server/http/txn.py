@@ -220,6 +220,7 @@ async def read(
     core = engine._driver.core
     if (size := estimate_results(core.kv, command)) > SMALL_BYTES:
         await pace(size)
+        request.require_same_caller()
     hold = current_hold()
     hold.reserve(size)
     hold.is_final = True

@@ -1,0 +1,102 @@
+"""Requests that wait for their turn on a real node. A file holds its queue of large requests."""
+
+import asyncio
+import json
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import dengine
+from dengine import config
+from dengine._server.http.idempotency import deadline_times
+from tests.support.cluster import Cluster, eventually, request
+from tests.support.engines import WAIT_S, run, until
+
+pytestmark = pytest.mark.long
+HOLDING = """
+import os
+from dengine._system import pacing
+def must_wait(self, loop, queue, must_wait=pacing.Iteration.must_wait):
+    return must_wait(self, loop, queue) or (queue is self.large and os.path.exists("hold"))
+def resume(self, resume=pacing.Queue.resume):
+    if not os.path.exists("hold") or self.resumed > 100:
+        return resume(self)
+    if self.waiters:
+        open("waiting", "w").close()
+pacing.Iteration.must_wait, pacing.Queue.resume = must_wait, resume
+"""
+LARGE = "v" * 20_000
+
+
+class Holding(Cluster):
+    prelude = f"exec({HOLDING!r})"
+
+    def hold(self):
+        (self.nodes[1].directory / "hold").touch()
+
+    def has_waiter(self):
+        return (self.nodes[1].directory / "waiting").exists()
+
+    def release(self):
+        (self.nodes[1].directory / "hold").unlink()
+
+
+def test_write_on_the_socket_does_not_overtake_a_read(tmp_path):
+    async def main():
+        async with dengine.Engine.open(cluster.nodes[1].data, shared=True) as engine:
+            await engine.put("rows/1", LARGE)
+            cluster.hold()
+            read = asyncio.ensure_future(engine.txn([], [{"get": {"key": "rows/1"}}]))
+            await until("the read waits", cluster.has_waiter)
+            write = asyncio.ensure_future(engine.put("rows/1", "later"))
+            assert not (await asyncio.wait([read, write], timeout=0.2))[0]
+            cluster.release()
+            assert (await read).results == [LARGE.encode()]
+            assert await write == (await read).revision + 1
+
+    with Holding(tmp_path, 1) as cluster:
+        run(main())
+
+
+def test_deadline_of_a_write_without_a_key_is_checked_after_the_wait(tmp_path):
+    body = json.dumps({"then": [{"put": {"key": "late", "value": LARGE}}]}).encode()
+    with Holding(tmp_path, 1) as cluster, ThreadPoolExecutor(1) as thread:
+        port = cluster.nodes[1].http
+        valid_ms, _ = deadline_times(
+            config.load(cluster.nodes[1].config).http.idempotency_retention_ms
+        )
+
+        def now():
+            deadline = request(port, "GET", "/limits").headers["Dengine-Deadline"]
+            return int(deadline.partition(";")[0]) - valid_ms
+
+        request(port, "PUT", "/kv/clock?ttl=60", b"the time of an idle node stands still")
+        cluster.hold()
+        deadline = now() + 1000
+        headers = {"Dengine-Deadline": str(deadline)}
+        response = thread.submit(request, port, "POST", "/txn", body, headers)
+        eventually("the write waits", lambda: cluster.has_waiter() or response.done(), WAIT_S)
+        eventually("the deadline passes", lambda: now() > deadline, WAIT_S)
+        cluster.release()
+        assert response.result().json["code"] == "not_proposed"
+        assert request(port, "GET", "/kv/late").status == 404
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body"),
+    [("GET", "/item/key", None), ("POST", "/txn", b'{"then": [{"get": {"key": "key"}}]}')],
+)
+def test_token_that_is_revoked_meanwhile_reads_nothing(tmp_path, method, path, body):
+    with Holding(tmp_path, 1, settings={"access.required": True}) as cluster:
+        node = cluster.nodes[1]
+        admin = {"Authorization": f"Bearer {(node.data / 'admin.token').read_text().strip()}"}
+        made = request(node.health, "PUT", "/admin/tokens/a", b'{"rights": ["read"]}', admin)
+        reader = {"Authorization": f"Bearer {made.json['token']}"}
+        assert request(node.http, "PUT", "/kv/key", LARGE.encode(), admin).status == 200
+        cluster.hold()
+        with ThreadPoolExecutor(1) as thread:
+            response = thread.submit(request, node.http, method, path, body, reader)
+            eventually("the read waits", cluster.has_waiter, WAIT_S)
+            assert request(node.health, "DELETE", "/admin/tokens/a", None, admin).status == 200
+            cluster.release()
+            assert response.result().status == 503
