@@ -12,6 +12,7 @@ from dengine._node import node as node_module
 from dengine.errors import FormatError
 from tests.deployments.changes import ANN, BASE, CHANGES, Release
 from tests.deployments.nodes import IDS, Engines, instances, own_modules, retried, running
+from tests.machines.test_outcomes import delayed
 from tests.support.engines import run, until
 
 FIELD = CHANGES["add struct field"]
@@ -84,8 +85,15 @@ def test_outcome_that_depends_on_the_field_is_decided_by_nodes_that_have_it(node
         async with running(nodes, new):
             await book_with_the_field(nodes)
             await restart(nodes, 3, FIELD.old)
+            with delayed(nodes.handle(1)) as records, delayed(nodes.handle(2)):
+                blocking = asyncio.ensure_future(nodes.handle(3).machine("seats").block("A1"))
+                await until(
+                    "node 3 has run it", lambda: runner_of(nodes, 3).held or blocking.done()
+                )
+                await until("node 1 has an outcome", lambda: records or blocking.done())
+                await nodes.handle(3).put("after", "any record of node 3")
             with pytest.raises(dengine.Refused):
-                await call(nodes, 3, "block", "A1")
+                await blocking
             await call(nodes, 3, "book", "A2", ANN)
             await restart(nodes, 3, new)
             for i in IDS:
