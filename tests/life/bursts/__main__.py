@@ -17,10 +17,11 @@ from tests.life.bursts.campaign import Result, target
 from tests.life.bursts.table import SOCKET, bursts
 
 WAITS = ("get", "put", "range", "renewal")
+COLUMNS = ("connect", "burst", "silence", *WAITS)
 
 
 def row(name: str, result: Result) -> str:
-    times = [result.seconds, result.silence_s, *(result.waits[each] for each in WAITS)]
+    times = [result.connect_s, result.seconds, result.silence_s, *map(result.waits.get, WAITS)]
     statuses = " ".join(f"{status}:{count}" for status, count in sorted(result.statuses.items()))
     cells = "".join(f"{each * 1000:8.0f}" for each in times)
     return f"{name:52}{result.elections:3}{cells}  {statuses}"
@@ -31,7 +32,7 @@ def main() -> int:
     parser.add_argument("--only", default="", help="a regular expression for the bursts' names")
     parser.add_argument("--tls", choices=["no", "yes"])
     options = parser.parse_args()
-    print(f"{'times in ms':46}elections" + "".join(f"{x:>8}" for x in ("burst", "silence", *WAITS)))
+    print(f"{'times in ms':46}elections" + "".join(f"{x:>8}" for x in COLUMNS))
     violations = []
     for tls in (False, True) if options.tls is None else (options.tls == "yes",):
         with tempfile.TemporaryDirectory() as root, target(Path(root), tls) as cluster:

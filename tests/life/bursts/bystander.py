@@ -51,11 +51,12 @@ def run(port: int, ca: Path | None, parent: Connection) -> None:
         connection.getresponse().read()
 
     connection = connection_to(port, TIMEOUT_S)
-    db = dengine.Client(f"http{'s' if ca else ''}://127.0.0.1:{port}", TIMEOUT_S, ca=ca)
+    url = f"http{'s' if ca else ''}://127.0.0.1:{port}"
+    db, reader, writer, scanner = (dengine.Client(url, TIMEOUT_S, ca=ca) for _ in range(4))
     calls = {
-        "get": lambda: db.get("bystander/key"),
-        "put": lambda: db.put("bystander/key", "value"),
-        "range": lambda: db.scan("bystander/"),
+        "get": lambda: reader.get("bystander/key"),
+        "put": lambda: writer.put("bystander/key", "value"),
+        "range": lambda: scanner.scan("bystander/"),
         "renewal": renew,
     }
     longest = dict.fromkeys([*calls, "locks lost"], 0.0)

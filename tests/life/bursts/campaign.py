@@ -28,6 +28,7 @@ from tests.support.cluster import Cluster, connection_to, free_ports
 
 MAX_SILENCE_S = 0.1
 MAX_RENEWAL_S = 1.0
+HANDSHAKES = 200  # at once; this one process is too slow for more, and a node ends the oldest
 BURST_S = 180.0  # after this long, it counts as hanging
 DOUBLE = struct.Struct("d")
 # Runs in each node, also of earlier releases. The node's tick is due every 20 ms, and sends the
@@ -45,7 +46,8 @@ Node._tick = tick
 
 
 class Result(NamedTuple):
-    seconds: float  # until the last response
+    connect_s: float  # for all connections
+    seconds: float  # from then until the last response
     statuses: Counter[str]
     elections: int
     silence_s: float
@@ -54,6 +56,8 @@ class Result(NamedTuple):
     def violations(self) -> Iterator[str]:
         if self.elections:
             yield f"{self.elections} elections"
+        if count := self.statuses["lost"] + self.statuses["refused"]:
+            yield f"{count} connections got no response"
         if self.waits["locks lost"]:
             yield "the lock was lost"
         if self.silence_s >= MAX_SILENCE_S:
@@ -127,28 +131,33 @@ class Target(Cluster):
         ports = {CLIENT: node.http, HEALTH: node.health, SOCKET: node.data}
         with self.silence_of(leader) as silence, bystander(node.http, self.ca) as waits:
             silence[0] = 0
-            seconds, statuses = uvloop.run(
-                self.send(burst, ports.get(burst.port, self.etcd[leader]))
-            )
+            sent = uvloop.run(self.send(burst, ports.get(burst.port, self.etcd[leader])))
             self.wait_caught_up(leader)
-        return Result(seconds, statuses, self.term() - term, silence[0], waits)
+        return Result(*sent, self.term() - term, silence[0], waits)
 
-    async def send(self, burst: Burst, where: int | Path) -> tuple[float, Counter[str]]:
+    async def send(self, burst: Burst, where: int | Path) -> tuple[float, float, Counter[str]]:
         tls = None if self.ca is None else ssl.create_default_context(cafile=self.ca)
         if tls is not None and burst.port == GRPC:
             tls.set_alpn_protocols(["h2"])
         numbers = range(burst.connections)
         requests = [senders.encoded(burst, *burst.request(self.data, n)) for n in numbers]
+        handshakes = asyncio.Semaphore(HANDSHAKES)
+
+        async def connect() -> senders.Sender:
+            async with handshakes:
+                return await senders.connect(burst, where, tls)
+
+        began = time.monotonic()
         async with asyncio.timeout(BURST_S):
-            connecting = (senders.connect(burst, where, tls) for _ in numbers)
-            found = await asyncio.gather(*connecting, return_exceptions=True)
+            found = await asyncio.gather(*(connect() for _ in numbers), return_exceptions=True)
             connected = [each for each in found if isinstance(each, senders.Sender)]
             started = time.monotonic()
             for sender, data in zip(connected, requests, strict=False):
                 if not sender.transport.is_closing():
                     sender.transport.write(data)
             statuses = Counter(await asyncio.gather(*(each.done for each in connected)))
-        return time.monotonic() - started, statuses + Counter(refused=len(found) - len(connected))
+        statuses += Counter(refused=len(found) - len(connected))
+        return started - began, time.monotonic() - started, statuses
 
 
 @contextmanager
