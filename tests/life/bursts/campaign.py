@@ -11,7 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
@@ -30,6 +30,11 @@ MAX_SILENCE_S = 0.1
 MAX_RENEWAL_S = 1.0
 HANDSHAKES = 200  # at once; this one process is too slow for more, and a node ends the oldest
 BURST_S = 180.0  # after this long, it counts as hanging
+SETTINGS = {
+    "machines": {"shelf": "shelf:Shelf"},
+    "http.idle_timeout_ms": 120_000,  # so that connections outlast their slowest neighbours
+    "http.idempotency_retention_ms": 600_000,  # which that timeout needs
+}
 DOUBLE = struct.Struct("d")
 # Runs in each node, also of earlier releases. The node's tick is due every 20 ms, and sends the
 # heartbeats. The file `silence` gets the most CPU time that its thread has used between two ticks.
@@ -73,7 +78,10 @@ class Target(Cluster):
     data: Data
 
     def __init__(self, root: Path, tls: bool) -> None:
-        super().__init__(root, settings={"machines": {"shelf": "shelf:Shelf"}})
+        super().__init__(root, settings=SETTINGS)
+        self.loop = asyncio.Runner(loop_factory=uvloop.new_event_loop)
+        self.connections: list[senders.Sender] = []
+        self.destination: object = None  # of those
         self.ca = root / "certs" / "ca.crt" if tls else None
         if tls:
             names = [CertSpec(f"n{i}", (senders.HOST,)) for i in self.nodes]
@@ -124,16 +132,27 @@ class Target(Cluster):
         return self.health(self.wait_leader())["term"]
 
     def run(self, burst: Burst) -> Result:
-        """Connect, and then send all requests at once. Both count as the burst."""
+        """Open the connections that are missing, and then send all requests at once."""
         self.write_docs()
         leader = self.wait_leader()
         node, term = self.nodes[leader], self.term()
         ports = {CLIENT: node.http, HEALTH: node.health, SOCKET: node.data}
+        where = ports.get(burst.port, self.etcd[leader])
+        self.loop.run(self.keep_connections((burst.port, where)))
         with self.silence_of(leader) as silence, bystander(node.http, self.ca) as waits:
             silence[0] = 0
-            sent = uvloop.run(self.send(burst, ports.get(burst.port, self.etcd[leader])))
+            sent = self.loop.run(self.send(burst, where))
             self.wait_caught_up(leader)
         return Result(*sent, self.term() - term, silence[0], waits)
+
+    async def keep_connections(self, destination: object) -> None:
+        """Close the connections of the last burst, unless the next has the same destination."""
+        if destination != self.destination:
+            for each in self.connections:
+                each.transport.abort()
+        await asyncio.sleep(0)
+        self.connections = [each for each in self.connections if not each.transport.is_closing()]
+        self.destination = destination
 
     async def send(self, burst: Burst, where: int | Path) -> tuple[float, float, Counter[str]]:
         tls = None if self.ca is None else ssl.create_default_context(cafile=self.ca)
@@ -143,20 +162,19 @@ class Target(Cluster):
         requests = [senders.encoded(burst, *burst.request(self.data, n)) for n in numbers]
         handshakes = asyncio.Semaphore(HANDSHAKES)
 
-        async def connect() -> senders.Sender:
+        async def connect() -> None:
             async with handshakes:
-                return await senders.connect(burst, where, tls)
+                with suppress(OSError):
+                    self.connections.append(await senders.connect(burst, where, tls))
 
         began = time.monotonic()
         async with asyncio.timeout(BURST_S):
-            found = await asyncio.gather(*(connect() for _ in numbers), return_exceptions=True)
-            connected = [each for each in found if isinstance(each, senders.Sender)]
+            await asyncio.gather(*(connect() for _ in numbers[len(self.connections) :]))
             started = time.monotonic()
-            for sender, data in zip(connected, requests, strict=False):
-                if not sender.transport.is_closing():
-                    sender.transport.write(data)
-            statuses = Counter(await asyncio.gather(*(each.done for each in connected)))
-        statuses += Counter(refused=len(found) - len(connected))
+            pairs = zip(self.connections, requests, strict=False)
+            responses = [each.send(data, burst.until_bytes) for each, data in pairs]
+            statuses = Counter(await asyncio.gather(*responses))
+        statuses += Counter(refused=burst.connections - len(responses))
         return started - began, time.monotonic() - started, statuses
 
 
@@ -164,6 +182,9 @@ class Target(Cluster):
 def target(root: Path, tls: bool) -> Iterator[Target]:
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    with Target(root, tls) as cluster:
-        cluster.fill()
-        yield cluster
+    with Target(root, tls) as cluster, cluster.loop:
+        try:
+            cluster.fill()
+            yield cluster
+        finally:
+            cluster.loop.run(cluster.keep_connections(None))

@@ -1,4 +1,4 @@
-"""Connections that send one request each, and discard the response, at little cost of their own."""
+"""Connections that send one request at a time, and discard the response cheaply."""
 
 import asyncio
 import json
@@ -8,6 +8,7 @@ import ssl
 import struct
 from pathlib import Path
 
+import httptools
 from msgspec import msgpack
 
 from dengine._shared.handshake import greet
@@ -24,32 +25,61 @@ CALL = 3
 
 
 class Sender(asyncio.Protocol):
-    """HTTP/1.1. `done` resolves to the status, or to "lost"."""
+    """A connection that the end of its response closes."""
 
-    def __init__(self, until_bytes: int) -> None:
-        self.until_bytes = until_bytes
-        self.received = 0
-        self.status = "lost"
-        self.done: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+    done: asyncio.Future[str] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = transport
 
+    def send(self, request: bytes, until_bytes: int) -> asyncio.Future[str]:
+        """Return a future of the response's status, or of "lost"."""
+        self.until_bytes = until_bytes
+        self.received = 0
+        self.status = "lost"
+        self.done = asyncio.get_running_loop().create_future()
+        if self.transport.is_closing():
+            self.finish()
+        else:
+            self.transport.write(request)
+        return self.done
+
     def data_received(self, data: bytes) -> None:
-        is_complete = self.read(data)
-        self.received += len(data)
-        if is_complete or 0 < self.until_bytes <= self.received:
-            self.transport.abort()
+        if self.done is not None:
+            is_complete = self.read(data)
+            self.received += len(data)
+            if is_complete or 0 < self.until_bytes <= self.received:
+                self.transport.abort()
 
     def read(self, data: bytes) -> bool:
-        """Return whether the response is complete. Here the node closes the connection instead."""
-        if not self.received:
-            self.status = data[9:12].decode()
-        return False
+        """Return whether to close the connection."""
+        raise NotImplementedError
+
+    def finish(self) -> None:
+        if self.done is not None and not self.done.done():
+            self.done.set_result(self.status)
 
     def connection_lost(self, _: Exception | None) -> None:
-        if not self.done.done():
-            self.done.set_result(self.status)
+        self.finish()
+
+
+class HttpSender(Sender):
+    """It stays open for the next burst, since a thousand TLS handshakes take seconds."""
+
+    def __init__(self) -> None:
+        self.parser = httptools.HttpResponseParser(self)
+
+    def read(self, data: bytes) -> bool:
+        self.parser.feed_data(data)
+        return False
+
+    def on_headers_complete(self) -> None:
+        self.status = str(self.parser.get_status_code())
+
+    def on_message_complete(self) -> None:
+        self.finish()
+        if not self.parser.should_keep_alive():
+            self.transport.abort()
 
 
 class GrpcSender(Sender):
@@ -88,10 +118,10 @@ async def connect(burst: Burst, where: int | Path, tls: ssl.SSLContext | None) -
     if isinstance(where, Path):
         welcome = greet(str(where), os.urandom(16), lambda: None)
         welcome.close_files()
-        sender = SocketSender(burst.until_bytes)
+        sender = SocketSender()
         await loop.create_unix_connection(lambda: sender, sock=socket.socket(fileno=welcome.fd))
         return sender
-    sender = (GrpcSender if burst.port == GRPC else Sender)(burst.until_bytes)
+    sender = GrpcSender() if burst.port == GRPC else HttpSender()
     await loop.create_connection(lambda: sender, HOST, where, ssl=tls)
     return sender
 
@@ -105,7 +135,7 @@ def encoded(burst: Burst, path: str, body: object) -> bytes:
     data = b"" if body is None else body if isinstance(body, bytes) else json.dumps(body).encode()
     kind = "octet-stream" if isinstance(body, bytes) else "json"
     fields = f"Content-Type: application/{kind}\r\nContent-Length: {len(data)}\r\n"
-    head = f"{burst.name.split()[0]} {path} HTTP/1.1\r\nHost: {HOST}\r\nConnection: close\r\n"
+    head = f"{burst.name.split()[0]} {path} HTTP/1.1\r\nHost: {HOST}\r\n"
     return f"{head}{burst.headers}{'' if body is None else fields}\r\n".encode() + data
 
 

@@ -4,6 +4,7 @@ import json
 from base64 import b64encode
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
+from uuid import uuid4
 
 from dengine._server.route_table import CLIENT, ETCD, HEALTH, ROUTES
 
@@ -48,7 +49,7 @@ def puts(count: int, value: str) -> list[object]:
 
 def grouped(n: int) -> list[object]:
     put = {"key_base64": text(f"written/{n}"), "value_base64": text(DOCUMENT)}
-    return [put | {"idempotency_key": f"{n}-{number}"} for number in range(50)]
+    return [put | {"idempotency_key": uuid4().hex} for _ in range(50)]
 
 
 SPAN = {"key": text("docs/"), "range_end": text("docs0")}
