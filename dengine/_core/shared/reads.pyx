@@ -25,8 +25,8 @@ cdef enum:
     ARRAY_OF_TWO = 0x92         # three tags of MessagePack
     BIN32 = 0xC6
     ARRAY32 = 0xDD
-    MAX_SMALL = 16 << 10        # the same as SMALL_BYTES in _system/pacing.py
     KEY_BYTES = 64              # what a key counts for in the size of a read
+    MAX_KEYS = 257              # so many are more than SMALL_BYTES in _system/pacing.py
     HEAD = 5                    # bytes of a tag and a length
 
 cdef size_t MAX_BYTES = PAGE_BYTES
@@ -79,20 +79,24 @@ def first_page(Driver driver, dict pins, uint64_t id, of, part, limit, max_bytes
 def size_of(Driver driver, read, tuple args) -> int:
     """Return about how many bytes a read copies, as far as `pace` tells sizes apart."""
     cdef const Item *found
-    cdef bytes key
     cdef size_t size = 0
     if read is scan:
-        return range_size(driver.core.kv.pin(), args[0], PAIRS, MAX_ITEMS)
+        [of] = args
+        return range_size(driver.core.kv.pin(), of, PAIRS, MAX_ITEMS)
     if read is first_page:
-        return range_size(driver.core.kv.pin(), args[1], args[2], args[3])
+        _, of, part, limit, _ = args
+        return range_size(driver.core.kv.pin(), of, part, limit)
     if read is lease_keys:
-        return sum(KEY_BYTES + len(key) for key in driver.core.state.leases.list_keys(
-            args[0], b"", MAX_SMALL // KEY_BYTES))
-    for key in args[0] if read is get_many else args if read is item else ():
-        found = driver.core.kv.get(key, <uint32_t>len(key))
-        size += KEY_BYTES + (0 if found == NULL else found.value_size)
-        if size > MAX_SMALL:
-            break
+        [id] = args
+        return KEY_BYTES * len(driver.core.state.leases.list_keys(id, b"", MAX_KEYS))
+    if read is get_many:
+        [keys] = args
+    else:
+        keys = args if read is item else ()
+    for key in keys[:MAX_KEYS]:
+        size += KEY_BYTES
+        if type(key) is bytes and (found := driver.core.kv.get(key, <uint32_t>len(key))) != NULL:
+            size += found.value_size
     return size
 
 
