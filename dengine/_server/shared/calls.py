@@ -294,6 +294,7 @@ class WatchStream:
     ) -> None:
         self.is_behind = is_behind  # it watches a range from the past, and has not caught up yet
         self.connection = connection
+        self.backlog: Backlog = connection.calls.backlog
         self.id = id
         self.watch = watch
         self.streams = streams
@@ -309,12 +310,11 @@ class WatchStream:
         if self.waiter is not None:
             self.watch.remove_waiter(self.waiter)
             self.waiter = None
-        backlog = self.connection.calls.backlog
         try:
             for _ in range(limit):
-                if self.connection.paused or self.watch.closed or backlog.must_wait():
+                if self.connection.paused or self.watch.closed or self.backlog.must_wait():
                     return
-                if is_paced and self.is_behind and not backlog.take_turn():
+                if is_paced and self.is_behind and not self.backlog.take_turn():
                     return
                 if isinstance(found := self.watch.step(), Event):
                     self.sent = found.revision
