@@ -9,7 +9,7 @@ import pytest
 import dengine
 from dengine import config
 from dengine._server.http.idempotency import deadline_times
-from tests.support.cluster import Cluster, eventually, request
+from tests.support.cluster import Cluster, eventually, free_ports, request
 from tests.support.engines import WAIT_S, run, until
 
 pytestmark = pytest.mark.long
@@ -32,6 +32,7 @@ class Holding(Cluster):
     prelude = f"exec({HOLDING!r})"
 
     def hold(self):
+        (self.nodes[1].directory / "waiting").unlink(missing_ok=True)
         (self.nodes[1].directory / "hold").touch()
 
     def has_waiter(self):
@@ -82,21 +83,43 @@ def test_deadline_of_a_write_without_a_key_is_checked_after_the_wait(tmp_path):
         assert request(port, "GET", "/kv/late").status == 404
 
 
+KEY = {"key": "a2V5", "range_end": "a2V6"}  # from "key" to "kez"
+READS = [
+    ("GET", "/item/key", None),
+    ("GET", "/leases", None),
+    ("POST", "/txn", {"then": [{"get": {"key": "key"}}]}),
+    ("POST", "/v3/kv/range", KEY),
+    ("POST", "/v3/kv/txn", {"success": [{"request_range": KEY}]}),
+    ("POST", "/v3/lease/leases", {}),
+]
+
+
 @pytest.mark.parametrize(
-    ("method", "path", "body"),
-    [("GET", "/item/key", None), ("POST", "/txn", b'{"then": [{"get": {"key": "key"}}]}')],
+    ("rights", "status"), [(None, 401), (["write"], 403), (["read", "write"], 200)]
 )
-def test_token_that_is_revoked_meanwhile_reads_nothing(tmp_path, method, path, body):
-    with Holding(tmp_path, 1, settings={"access.required": True}) as cluster:
+def test_read_follows_a_token_that_is_changed_meanwhile(tmp_path, rights, status):
+    def set_token(method, **fields):
+        body = json.dumps(fields).encode() if fields else None
+        assert (made := request(node.health, method, "/admin/tokens/a", body, admin)).status == 200
+        return made.json
+
+    [etcd] = free_ports(1)
+    settings = {"access.required": True, "etcd.port": etcd}
+    with Holding(tmp_path, 1, settings=settings) as cluster, ThreadPoolExecutor(1) as thread:
         node = cluster.nodes[1]
         admin = {"Authorization": f"Bearer {(node.data / 'admin.token').read_text().strip()}"}
-        made = request(node.health, "PUT", "/admin/tokens/a", b'{"rights": ["read"]}', admin)
-        reader = {"Authorization": f"Bearer {made.json['token']}"}
         assert request(node.http, "PUT", "/kv/key", LARGE.encode(), admin).status == 200
-        cluster.hold()
-        with ThreadPoolExecutor(1) as thread:
-            response = thread.submit(request, node.http, method, path, body, reader)
-            eventually("the read waits", cluster.has_waiter, WAIT_S)
-            assert request(node.health, "DELETE", "/admin/tokens/a", None, admin).status == 200
+        for method, path, fields in READS:
+            reader = {"Authorization": f"Bearer {set_token('PUT', rights=['read'])['token']}"}
+            port = etcd if path.startswith("/v3") else node.http
+            body = None if fields is None else json.dumps(fields).encode()
+            cluster.hold()
+            response = thread.submit(request, port, method, path, body, reader)
+            eventually(f"{path} waits", cluster.has_waiter, WAIT_S)
+            if rights:
+                set_token("POST", rights=rights)
+            else:
+                set_token("DELETE")
             cluster.release()
-            assert response.result().status == 503
+            assert response.result().status == status, path
+            request(node.health, "DELETE", "/admin/tokens/a", None, admin)

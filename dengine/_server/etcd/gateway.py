@@ -156,6 +156,7 @@ class Gateway:
                 method,
                 message,
                 caller,
+                request,
                 current_hold(),
                 partial(encoded, method.response),
             )

@@ -131,6 +131,7 @@ class Grpc:
                 method,
                 request,
                 caller,
+                self.credentials(call),
                 hold,
                 lambda found: call.send(pieces(method.response, found), hold),
             )
@@ -212,13 +213,15 @@ class Grpc:
 
     # ---------------------------------------------------------------------------- authentication
     async def admit(self, call: Call, method: Method, *, stale: bool) -> Caller:
+        call.caller = await self.operations.admit(method, self.credentials(call), stale=stale)
+        return call.caller
+
+    def credentials(self, call: Call) -> Request:
         token = call.stream.authorization
         headers = {} if token is None else {"authorization": token.decode("latin-1")}
-        request = Request(
+        return Request(
             "POST", "", "", headers, b"", current_caller=partial(self.current_caller, call)
         )
-        caller = call.caller = await self.operations.admit(method, request, stale=stale)
-        return caller
 
     def current_caller(self, call: Call) -> Caller:
         assert self.operations.admission is not None
@@ -241,7 +244,7 @@ class Grpc:
                     if (
                         call.endless
                         and call.caller
-                        and (rights(call.caller) != rights(self.current_caller(call)))
+                        and not call.caller.equals(self.current_caller(call))
                     ):
                         call.abort(invalid_token())
 
@@ -253,10 +256,6 @@ def is_plain(message: str, request: Any) -> bool:
     return message == "Range" and not (
         request.range_end or request.revision or has_filters(request)
     )
-
-
-def rights(caller: Caller) -> tuple[str, int, tuple[bytes, ...]]:
-    return caller.name, caller.permissions, caller.prefixes
 
 
 def unimplemented(path: bytes) -> EtcdError:

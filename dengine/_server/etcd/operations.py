@@ -175,13 +175,20 @@ class Operations:
         method: Method,
         request: Any,
         caller: Caller,
+        credentials: Request,
         hold: Hold,
         encode: Callable[[ResponseFields], Awaitable[T]],
     ) -> Awaitable[T]:
-        """Run `call` and encode its response, within the limits on calls and on memory."""
+        """Run `call` and encode its response, within the limits on calls and on memory.
+
+        `caller` was admitted with `credentials`, whose token may change while the request waits.
+        """
 
         async def attempt() -> T:
-            found = await self.call(method, request, caller)
+            if caller is UNRESTRICTED:
+                found = await self.call(method, request, caller)
+            else:
+                found = await self.call_with_current_token(method, request, credentials)
             hold.is_final = name not in REPEATABLE
             return await encode(found)
 
@@ -203,6 +210,16 @@ class Operations:
             handler(request, caller) if method.message in TAKES_CALLER else handler(request)
         )
         return self.with_header(found)
+
+    async def call_with_current_token(
+        self, method: Method, request: EtcdRequest, credentials: Request
+    ) -> ResponseFields:
+        """Like `call`, but a read starts again if its token was changed or revoked meanwhile."""
+        while True:
+            caller = await self.admit(method, credentials, stale=True)
+            found = await self.call(method, request, caller)
+            if caller.equals(credentials.current_caller()) or not is_read(method.message, request):
+                return found
 
     async def call_each(
         self, method: Method, requests: Sequence[EtcdRequest], caller: Caller
@@ -272,6 +289,10 @@ class Operations:
                 INVALID, "etcdserver: authentication failed, invalid user ID or password"
             )
         return {"token": token}
+
+
+def is_read(message: str, request: Any) -> bool:
+    return message in REPEATABLE or (message == "Txn" and read_policy(request) is not None)
 
 
 def is_serializable(message: str, request: Any) -> bool:

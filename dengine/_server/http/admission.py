@@ -22,6 +22,7 @@ from dengine._security.permissions import forbidden
 from dengine._security.tokens import OPERATOR_NAME, hashed, token_error
 from dengine._server.http.handler import (
     PUTS_PATH,
+    CallerChanged,
     Handler,
     Request,
     Response,
@@ -98,10 +99,11 @@ class Admission:
                 rule.check(caller)
             except AccessError as error:
                 return error_response(error, "forbidden")
-            response = handler(replace(request, caller=caller))
-            if isawaitable(response):
-                response = await response
-            return response
+            try:
+                response = handler(replace(request, caller=caller))
+                return await response if isawaitable(response) else response
+            except CallerChanged:
+                return await admit(request)
 
         return handler if rule.public else admit
 

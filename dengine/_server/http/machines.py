@@ -26,7 +26,7 @@ from dengine._server.http.handler import (
 from dengine._server.http.leases import revision
 from dengine._server.http.ranges import consistency
 from dengine._server.response_memory import current_hold, require_room
-from dengine._system.pacing import SMALL_BYTES, TINY_BYTES, pace
+from dengine._system.pacing import SMALL_BYTES, TINY_BYTES, pace_small
 from dengine._values.records import encode_model
 from dengine.errors import Error, Refused, RequestError
 
@@ -91,8 +91,10 @@ class Machines:
         except Error as error:
             summary = getattr(error, "summary", None)  # set for an exception in a query
             return error_response(error if summary is None else RequestError(summary), "bad_call")
-        if (size := self.sizes.get((machine, name), SMALL_BYTES)) > TINY_BYTES:
-            await pace(0 if changes else size)  # a committed write does not wait behind reads
+        if not changes:
+            request.require_same_caller()
+        if self.sizes.get((machine, name), SMALL_BYTES) > TINY_BYTES:
+            await pace_small()  # the result holds memory, so it does not wait behind large reads
         packed = request.headers.get("accept") == MSGPACK
         try:
             body = (msgspec.msgpack if packed else msgspec.json).encode(
