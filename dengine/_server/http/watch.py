@@ -21,7 +21,7 @@ from dengine._model.types import Event
 from dengine._security.permissions import authorize
 from dengine._server.http.handler import Request, Response, error_response, problem_response
 from dengine._server.http.ranges import abbreviated, check, flag, number, problem_of
-from dengine._server.response_memory import response_memory
+from dengine._server.response_memory import Hold, response_memory
 from dengine._system.pacing import SMALL_BYTES, TINY_BYTES, pace
 from dengine.errors import ClosedError, CompactedError, Error, RequestError, UnavailableError
 
@@ -109,6 +109,7 @@ class WatchHandler:
                 if isinstance(found, Event):
                     sent = found.revision
                     if (size := self.size_of(found)) > TINY_BYTES:
+                        hold: Hold | None = memory.share(id(found), size)
                         await pace(size)
                     text = self.text(found, previous)
                     hold = memory.share(id(text), len(text)) if len(text) > PIECE else None
