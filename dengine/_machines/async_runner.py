@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import decimal
 import sys
+import threading
 import time
 import weakref
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -44,6 +45,8 @@ if TYPE_CHECKING:
     from dengine._core.node.driver import Driver
 
 SLICE_S = 0.005  # run commands this long before yielding to the event loop
+BUSY_S = 0.01  # of commands and queries, after which a node that serves clients gets the GIL
+MAX_PAUSE_S = 0.1  # for that
 VERSIONS_TTL_S = 1.0  # how long the agreed command versions are cached
 ANNOUNCE_RETRY_S = 0.5
 TICK_S = 0.25  # timer interval while an outcome is not final
@@ -98,6 +101,8 @@ class AsyncRunner:
         self.results: dict[int, asyncio.Future[object]] = {}  # callers, by command number
         self.waiting: dict[asyncio.Future[object], tuple[int, bool]] = {}  # see `wait_settled`
         self.pending_calls: dict[int, PendingCall] = {}  # by their future's id; see `in_loop`
+        self.serving_loop: asyncio.AbstractEventLoop | None = None  # that of remote clients
+        self.busy_s = 0.0  # see `yield_to_node`
         self.refusing = False  # the runner is stuck, and will be for a while
         self.has_caught_up = False  # it has run all committed commands, at some time
         self.last_save_through = 0  # see `needs_snapshot`
@@ -303,10 +308,9 @@ class AsyncRunner:
             return
         runner = self.runner
         agreement = self.agreement
+        started = time.monotonic()
         try:
-            more = runner.run(
-                get_machine_log(self.driver), time.monotonic() + SLICE_S, self.results
-            )
+            more = runner.run(get_machine_log(self.driver), started + SLICE_S, self.results)
             if agreement.settled != runner.settled:
                 agreement.note_progress()
             self.wake_waiters()
@@ -334,6 +338,22 @@ class AsyncRunner:
             self.schedule_step()
         if more or runner.undecided:
             self.driver.resume()
+        if self.serving_loop is not None:
+            self.yield_to_node(self.serving_loop, started)
+
+    def yield_to_node(self, loop: asyncio.AbstractEventLoop, started: float) -> None:
+        """Count the work since `started`. After BUSY_S, wait for an iteration of the node's loop.
+
+        That loop releases the GIL for each connection, and takes 5 ms to get it back from a busy
+        thread. With hundreds of callers, the node would send no heartbeat for seconds.
+        """
+        self.busy_s += time.monotonic() - started
+        if self.busy_s >= BUSY_S and loop is not self.loop:
+            self.busy_s = 0.0
+            iterated = threading.Event()
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(loop.call_soon, iterated.set)
+                iterated.wait(MAX_PAUSE_S)
 
     def wake_waiters(self) -> None:
         runner = self.runner
@@ -401,6 +421,8 @@ class AsyncRunner:
 
         `idempotency` identifies a command that may be retried (see `propose_once`), or is empty.
         """
+        if self.serving_loop is None:
+            self.serving_loop = asyncio.get_running_loop()
         method = self.runner.method(machine, name)
         if not method.changes:
             return await self.read(
@@ -499,6 +521,7 @@ class AsyncRunner:
         waiter, function = self.pending_calls.pop(key, (None, None))
         if waiter is None or function is None:  # `end` has failed it
             return
+        started = time.monotonic()
         try:
             resolve(waiter, function(), ok=True)
         except Exception as error:
@@ -508,6 +531,8 @@ class AsyncRunner:
             raise
         finally:
             del waiter  # the traceback of a failed query holds this frame
+        if self.serving_loop is not None:
+            self.yield_to_node(self.serving_loop, started)
 
     async def wait_settled(self, number: int, own: bool = False) -> object:
         """Wait until the outcome of command `number` is final, and return it if it is our `own`.

@@ -10,3 +10,7 @@ class Shelf(dengine.Machine):
     @dengine.query
     def all(self) -> list[dict[str, object]]:
         return self.rows
+
+    @dengine.command
+    def rename(self, name: str) -> None:
+        self.rows = [{"id": row["id"], "name": f"{name} {row['id']}"} for row in self.rows]

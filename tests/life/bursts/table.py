@@ -106,7 +106,10 @@ CLIENT_PORT: Requests = {
     ],
     "GET /waiter": [("", lambda d, n: (f"/waiter?key=wanted/lock@{n:016x}&token=1", None))],
     "GET /machines": [("", lambda d, n: ("/machines", None))],
-    "POST /machines/{machine}/{method}": [("query", lambda d, n: ("/machines/shelf/all", []))],
+    "POST /machines/{machine}/{method}": [
+        ("query", lambda d, n: ("/machines/shelf/all", [])),
+        ("command", lambda d, n: ("/machines/shelf/rename", ["item"])),
+    ],
     "GET /openapi.json": [("", lambda d, n: ("/openapi.json", None))],
 }
 ETCD_BODIES: dict[str, Callable[[Data, int], object]] = {
