@@ -42,6 +42,7 @@ cdef enum:
     WEIGHT_BYTES = 4096         # of a transaction's expected results, per further unit of weight
     LARGE = 64 << 10            # bytes; a larger value or result waits for memory
     SMALL = 16 << 10            # the same as SMALL_BYTES in _system/pacing.py
+    LONG_CALL = 4 << 10         # bytes; a longer call needs a turn to be decoded
     FLUSH_BYTES = 64 << 10      # of responses, after which the transport's backpressure is checked
     POLL_BYTES = 16 << 10       # received at once while polling
     TURN_US = 200               # of polling and serving, before the event loop gets a turn
@@ -53,6 +54,7 @@ cdef enum CallState:
 
 cdef object pack = msgpack.Encoder(enc_hook=encode_model).encode
 cdef object unpack = msgpack.Decoder(tuple[str, tuple]).decode
+cdef bytes RENEWAL = pack(("renew", ()))[:7]     # how such a call begins
 cdef dict READS = reads.READS
 cdef frozenset LARGE_READS = reads.LARGE_READS
 cdef object size_of = reads.size_of
@@ -65,6 +67,7 @@ cdef class Pending(Waiter):
     cdef uint32_t id
     cdef uint32_t weight                # in the connection's `in_flight`
     cdef bint is_txn                    # a read whose `key` is a transaction
+    cdef bint is_large                  # a read that needs a turn once the driver allows it
     cdef uint64_t pin                   # the ID under which a read pins its revision, or 0
     cdef tuple call                     # for a read, a function of reads.pyx and its arguments
     cdef object hold                    # the memory for large results, or None
@@ -84,7 +87,7 @@ cdef class Connection:
     cdef list responses                 # not yet passed to the transport
     cdef size_t response_bytes
     cdef dict pins                      # of the handle, by ID
-    cdef list confirmed                 # reads that may be served once the process reads again
+    cdef list confirmed                 # allowed reads that wait for the process, memory or a turn
     cdef uint32_t in_flight
     cdef readonly bint paused           # the process is not reading its responses
     cdef bint reading
@@ -179,7 +182,8 @@ cdef class Connection:
         if self.transport is None:
             return
         self.scheduled = True
-        while self.confirmed and not self.paused and not self.calls.backlog.must_wait():
+        while (self.confirmed and not self.paused and not self.calls.backlog.must_wait()
+               and self.calls.backlog.take_turn()):
             self.respond_to_read(self.confirmed.pop())
         while not (blocked := self.paused or self.in_flight + len(self.confirmed) >= MAX_IN_FLIGHT):
             head = <const RequestHead *>(<const char *>self.received + at)
@@ -206,10 +210,10 @@ cdef class Connection:
         cdef size_t size
         cdef const char *body = <const char *>(head + 1)
         cdef Pending pending
-        if head.kind == READ and unlikely(self.has_large_value(body, head.size)):
-            if not self.calls.backlog.take_turn():
-                return False
+        cdef bint is_large = head.kind == READ and self.has_large_value(body, head.size)
         if head.kind == READ and self.core.may_read(head.policy):
+            if unlikely(is_large) and not self.calls.backlog.take_turn():
+                return False
             count_instant(&self.core.results.reads)
             self.respond_with_value(head.id, body, head.size, head.session.id)
             return True
@@ -224,6 +228,7 @@ cdef class Connection:
             pending.policy = head.policy
             pending.key = body[:head.size]
             pending.pin = head.session.id
+            pending.is_large = is_large
         else:
             pending.op = body[0]
             if pending.op == TXN and is_read_only(command := body[:head.size]):
@@ -262,20 +267,22 @@ cdef class Connection:
 
     cdef int start_call(self, const RequestHead *head, Pending pending) except -1:
         """Return a CallState."""
+        cdef const char *body = <const char *>(head + 1)
+        cdef bint is_long = head.size > LONG_CALL and body[:len(RENEWAL)] != RENEWAL
+        if is_long and not self.calls.backlog.take_turn():
+            return POSTPONED
         try:
-            name, args = <tuple>unpack((<const char *>(head + 1))[:head.size])
+            name, args = <tuple>unpack(body[:head.size])
             if name == "unpin":
                 self.pins.pop(*args, None)
                 self.send_result(head.id, None)
                 return STARTED
             read = READS.get(name)
-            is_large = (read is not None and not self.core.kv.torn
-                        and size_of(self.driver, read, args) > SMALL)
+            pending.is_large = (read is not None and not self.core.kv.torn
+                                and size_of(self.driver, read, args) > SMALL)
         except Exception as error:
             self.send_result(head.id, error)
             return STARTED
-        if is_large and not self.calls.backlog.take_turn():
-            return POSTPONED
         if read is None:
             if head.id != 0:
                 self.in_flight += HEAVY
@@ -287,6 +294,8 @@ cdef class Connection:
         pending.policy = LINEARIZABLE if name == "lock_position" else head.policy
         if not self.core.may_read(pending.policy):
             return NEEDS_CONSISTENCY
+        if pending.is_large and not is_long and not self.calls.backlog.take_turn():
+            return POSTPONED
         count_instant(&self.core.results.reads)
         self.respond_to_read(pending)
         return STARTED
@@ -301,7 +310,8 @@ cdef class Connection:
         if pending.is_txn and outcome.status == OK:
             return self.respond_to_txn(pending)
         if pending.op == GET and outcome.status == OK:
-            return self.respond_to_read(pending)
+            return self.respond_to_read(
+                pending, is_late=pending.is_large and not self.calls.backlog.take_turn())
         if unlikely(outcome.status > CONFLICT):
             body = pack_error(error_of(self.core, outcome.status))
         elif pending.results is not None:
@@ -327,15 +337,15 @@ cdef class Connection:
         head = head_of(len(body), pending.id, revision, number, status)
         return self.add(&head, body)
 
-    cdef int respond_to_read(self, Pending pending) except -1:
+    cdef int respond_to_read(self, Pending pending, bint is_late=False) except -1:
         if pending.call is None:
-            if self.paused:                     # a later value is at least as fresh
+            if self.paused or is_late:          # a later value is at least as fresh
                 return self.defer(pending)
             return self.respond_with_value(pending.id, pending.key, len(pending.key), pending.pin)
         if unlikely(self.core.table == NULL or self.core.kv.torn):      # the node is stopping
             return 0
         read, args = pending.call
-        if self.paused or self.calls.backlog.must_wait():
+        if self.paused or is_late or self.calls.backlog.must_wait():
             if read in LARGE_READS:
                 return self.defer(pending)
             if read is reads.first_page:        # its revision must not wait
