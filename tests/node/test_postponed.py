@@ -100,7 +100,8 @@ READS = [
 def test_read_follows_a_token_that_is_changed_meanwhile(tmp_path, rights, status):
     def set_token(method, **fields):
         body = json.dumps(fields).encode() if fields else None
-        assert (made := request(node.health, method, "/admin/tokens/a", body, admin)).status == 200
+        made = request(node.health, method, "/admin/tokens/a", body, admin)
+        assert made.status == 200
         return made.json
 
     [etcd] = free_ports(1)
