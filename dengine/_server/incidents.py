@@ -49,17 +49,18 @@ def note_deletion(count: int, what: str = "") -> None:
     """Log that the current request has deleted a range. Large ones are limited apart from small."""
     if count and (request := current.get(None)):
         kind = "deleted", len(str(count))
-        text = f"deleted {count:,} keys{what and f' {what}'}"
-        report(logging.INFO, kind, request.origin(), text, burst=5)
+        if times := due(kind, request.origin(), burst=5):
+            text = f"deleted {count:,} keys{what and f' {what}'}"
+            report(logging.INFO, request.origin(), text, times)
 
 
 def note_costly(count: int, unit: str = "") -> None:
     """Log that the current request or its response had this many bytes, or else of `unit`."""
-    if request := current.get(None):
+    if (request := current.get(None)) and (times := due("costly", request.origin(), burst=1)):
         amount = f"{count:,} {unit}" if unit else size(count)
         reader, keys = ranges.get()  # a task may inherit the context of an earlier request
         text = f"costly request, {amount}" + (f" {keys}" if reader is request else "")
-        report(logging.INFO, "costly", request.origin(), text, burst=1)
+        report(logging.INFO, request.origin(), text, times)
 
 
 def note_range(start: bytes, end: bytes | None) -> None:
@@ -75,8 +76,8 @@ def note_refusal(code: str, origin: Origin | None = None) -> None:
         refusals[code] = time.monotonic()
     if origin is None and (request := current.get(None)):
         origin = request.origin()
-    if origin is not None:
-        report(logging.WARNING, ("refused", code), origin, f"refused with {code}", burst=2)
+    if origin is not None and (times := due(("refused", code), origin, burst=2)):
+        report(logging.WARNING, origin, f"refused with {code}", times)
 
 
 def recent_refusals() -> list[str]:
@@ -94,15 +95,18 @@ def address_of(transport: BaseTransport) -> str:
     return str(peer[0]) if isinstance(peer, tuple) else ""
 
 
-def report(level: int, kind: Hashable, origin: Origin, what: str, burst: int) -> None:
+def due(kind: Hashable, origin: Origin, burst: int) -> int | None:
+    """Count an occurrence. If a line is due, return how many it stands for."""
     now = time.monotonic()
-    logged = logged_at.setdefault(kind, deque(maxlen=LINES_PER_MINUTE))
+    logged = logged_at.get(kind) or logged_at.setdefault(kind, deque(maxlen=LINES_PER_MINUTE))
     if len(logged) == LINES_PER_MINUTE and now < logged[0] + 60:
-        return
-    times = by_client.due((kind, origin.method, origin.token, origin.address), burst=burst)
-    if times is None:
-        return
-    logged.append(now)
+        return None
+    if times := by_client.due((kind, origin.method, origin.token, origin.address), burst=burst):
+        logged.append(now)
+    return times
+
+
+def report(level: int, origin: Origin, what: str, times: int) -> None:
     token = f"the token {quoted(origin.token)}" if origin.token else "a client"
     target = f" {quoted(origin.target)}" if origin.target else ""
     line = f"{what}: {origin.method}{target} by {token} at {origin.address or 'a local socket'}"
