@@ -318,12 +318,14 @@ def test_snapshot_transfer_resumes_after_a_restart(make, who):
         got += received(c, node) if victim == node else 0
         c.kill(victim)
         c.boot(victim)
+    assert c.run_until(lambda: c.nodes[node].driver.core.transfer.installed, 20 * SECOND)
     c.boot(third)
     converge(c)
     assert c.nodes[node].driver.core.transfer.installed == 1
     size = len(c.nodes[node].disk.read(f"{SNAPSHOTS}/{c.snapshots(node)[0]}"))
     assert size > 1_800_000
-    assert size * 0.99 <= got + received(c, node) <= 1.1 * size
+    uncounted = 3 * (256 << 10)  # each kill may follow a write
+    assert size - uncounted <= got + received(c, node) <= size
 
 
 def test_transfer_completes_although_new_snapshots_outpace_it(make):

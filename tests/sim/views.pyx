@@ -20,6 +20,7 @@ from dengine._core.raft.wire cimport (FRAME_APPEND, FRAME_HELLO, FRAME_OK, Frame
                                       PieceFields, append_decode, frame_check, hello_decode,
                                       message_decode)
 from dengine._core.snapshot.transfer cimport Offer, Transfer
+from dengine._core.snapshot.window cimport PIECE, PieceRequest, Window, note_arrival, request_for
 from dengine._core.store.batch cimport CREATED, Changes
 from dengine._core.store.command cimport (BATCH, DELETE, GRANT, LOCK, REGISTER, REVOKE, Command,
                                           command_decode, take_change)
@@ -232,6 +233,25 @@ def asked(bytes directory not None, list moments not None):
     out = [t.on_offer(&offer, 0, now_us) for now_us in moments]
     t.close()
     return out
+
+
+def windows(uint64_t piece_us, uint64_t round_trip_us, uint64_t pieces):
+    """Return a follower's window after each piece, on a link that carries one in `piece_us`."""
+    cdef Window window
+    cdef uint64_t now_us = 0, last_us = 0, n
+    cdef list arrivals = [], sizes = []
+    memset(&window, 0, sizeof(window))
+    window.pieces = 1
+    for n in range(pieces):
+        while len(arrivals) - n < window.pieces:
+            request_for(&window, len(arrivals) * PIECE)[0] = PieceRequest(now_us,
+                                                                          len(arrivals) - n + 1)
+            last_us = max(last_us, now_us + round_trip_us) + piece_us
+            arrivals.append(last_us)
+        now_us = arrivals[n]
+        note_arrival(&window, n * PIECE, now_us)
+        sizes.append(window.pieces)
+    return sizes
 
 
 # --------------------------------------------------------------------------------- quorums, terms

@@ -330,7 +330,7 @@ cdef class Driver:
                 self.on_read_back(job)
             elif job.kind & JOB_WRITE:
                 if core.transfer.on_written(job, now_us):
-                    self.snapshots.fetch_piece()
+                    self.snapshots.fetch_pieces(now_us)
                 elif core.transfer.complete():
                     self.snapshots.begin_load()
             core.background.free_slot()

@@ -28,8 +28,8 @@ from dengine._core.raft.wire cimport (DISK_FULL, FRAME_APPEND, FRAME_DURABLE,
                                       FRAME_HELD, FRAME_HELLO, FRAME_NAMED, FRAME_OFFER,
                                       FRAME_PIECE, FRAME_PING, FRAME_READ, FRAME_REFUSED,
                                       FRAME_RENEW, FRAME_RISE, FRAME_TIMEOUT_NOW, FRAME_VOTE,
-                                      KNOWN, LEASE_READ, OUTDATED, PROTOCOL, RECEIVING, REMOVED,
-                                      TABLE_FULL, Outbox, PieceFields, append_decode,
+                                      KNOWN, LEASE_READ, OUTDATED, PIPELINED, PROTOCOL, RECEIVING,
+                                      REMOVED, TABLE_FULL, Outbox, PieceFields, append_decode,
                                       message_decode, piece_decode)
 from dengine._core.snapshot.transfer cimport Offer
 from dengine._core.store.command cimport (REGISTER, Command, command_decode, has_key, min_version,
@@ -242,7 +242,7 @@ cdef object receive(Driver driver, int slot, const Frame *f):
         elif f.kind == FRAME_FETCH:
             fault = on_fetch(driver, slot, f, now)
         elif f.kind == FRAME_PIECE:
-            fault = on_piece(driver, slot, f)
+            fault = on_piece(driver, slot, f, now)
     except Exception as error:
         driver.stop(error)
     finally:
@@ -662,8 +662,9 @@ cdef object on_offer(Driver driver, int slot, const Frame *f, uint64_t now):
             or not (driver.membership.accepts_from(slot) and core.is_leader_link(slot))
             or offer.index <= core.raft.commit):
         return None
+    core.transfer.is_pipelined = f.flags & PIPELINED
     if core.transfer.on_offer(&offer, core.raft.commit, now):
-        driver.snapshots.fetch_piece()
+        driver.snapshots.fetch_pieces(now)
     elif core.transfer.complete() and core.transfer.loader is None and not core.transfer.writing:
         driver.snapshots.begin_load()                   # it was downloaded before the restart
     return None
@@ -684,10 +685,12 @@ cdef object on_fetch(Driver driver, int slot, const Frame *f, uint64_t now):
     return None
 
 
-cdef object on_piece(Driver driver, int slot, const Frame *f):
+cdef object on_piece(Driver driver, int slot, const Frame *f, uint64_t now):
     cdef PieceFields p
     if piece_decode(f, &p):
         return "malformed PIECE frame"
     if driver.core.contacts[slot].bulk_incarnation != driver.core.leader_incarnation:
         return None
-    return driver.core.transfer.on_piece(p.index, p.header_crc, p.offset, p.bytes, p.size)
+    fault = driver.core.transfer.on_piece(p.index, p.header_crc, p.offset, p.bytes, p.size, now)
+    driver.snapshots.fetch_pieces(now)
+    return fault

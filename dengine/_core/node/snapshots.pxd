@@ -36,7 +36,7 @@ cdef class Snapshots:
     cdef int append_noop(self) except -1
     cdef bint is_fetching(self, int slot, uint64_t now_us) noexcept
     cdef int offer_snapshot(self, int slot) except -1
-    cdef int fetch_piece(self) except -1
+    cdef int fetch_pieces(self, uint64_t now_us) except -1
     cdef int serve_pieces(self, uint64_t now_us) except -1
     cdef int send_piece(self, const Job *job) except -1
     cdef int queue_piece(self, int slot, uint64_t number, uint64_t index, uint32_t header_crc,

@@ -15,7 +15,8 @@ from dengine._core.disk.record cimport ENTRY_NOOP
 from dengine._core.raft.members cimport ConfigEntry
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.progress cimport SNAPSHOT
-from dengine._core.raft.wire cimport FRAME_FETCH, FRAME_OFFER, FRAME_PIECE, Outbox, PieceFields
+from dengine._core.raft.wire cimport (FRAME_FETCH, FRAME_OFFER, FRAME_PIECE, PIPELINED, Outbox,
+                                      PieceFields)
 from dengine._core.snapshot.file cimport CLIENTS, SNAPSHOT_ENGINE, TOKENS, SnapshotHeader
 from dengine._core.snapshot.leases cimport LEASE_BYTES
 from dengine._core.snapshot.metadata cimport engine_decode, engine_encode, format_of
@@ -304,7 +305,7 @@ cdef class Snapshots:
         cdef Offer o
         if not core.checkpoint.offer(&o) or o.index < core.raft.terms.base:
             return 0
-        box.begin(FRAME_OFFER, 0, core.raft.term)
+        box.begin(FRAME_OFFER, PIPELINED, core.raft.term)
         box.put_u64(o.index)
         box.put_u64(o.term)
         box.put_u32(o.last_crc)
@@ -312,8 +313,8 @@ cdef class Snapshots:
         box.put_u64(o.size)
         return box.end()
 
-    cdef int fetch_piece(self) except -1:
-        """Request the next piece of the offered snapshot from the leader."""
+    cdef int fetch_pieces(self, uint64_t now_us) except -1:
+        """Request the next pieces of the offered snapshot from the leader."""
         cdef Core core = self.core
         cdef int slot = core.slot_by_id(core.raft.leader)
         cdef Outbox box
@@ -322,11 +323,13 @@ cdef class Snapshots:
         if core.contacts[slot].bulk_incarnation != core.leader_incarnation:
             return 0
         box = <Outbox>core.bulk_boxes[slot]
-        box.begin(FRAME_FETCH, 0, core.raft.term)
-        box.put_u64(core.transfer.offer.index)
-        box.put_u32(core.transfer.offer.header_crc)
-        box.put_u64(core.transfer.written)
-        return box.end()
+        while (offset := core.transfer.next_request(now_us)) >= 0:
+            box.begin(FRAME_FETCH, 0, core.raft.term)
+            box.put_u64(core.transfer.offer.index)
+            box.put_u32(core.transfer.offer.header_crc)
+            box.put_u64(offset)
+            box.end()
+        return 0
 
     cdef int serve_pieces(self, uint64_t now_us) except -1:
         cdef Core core = self.core

@@ -24,6 +24,7 @@
 #    BYE       reason for closing, as text. With REMOVED, a u64 configuration index comes first.
 #                                                                        flags OUTDATED REMOVED
 #    OFFER     snapshot offer: u64 index, u64 index term, u32 last crc, u32 header crc, u64 size
+#                                                                                flags PIPELINED
 #    FETCH     snapshot piece request: u64 index, u32 header crc, u64 offset
 #    PIECE     snapshot piece: u64 index, u32 header crc, u64 offset, data (empty: file is gone)
 #    TIMEOUT_NOW  u64 last index, u64 last term. The leader gave up its lease: campaign now.
@@ -77,6 +78,7 @@ cdef enum:
     DISK_FULL = 1               # flag of FRAME_REFUSED: no disk space (default: not the leader)
     TABLE_FULL = 2              # the same: no room for new Idempotency-Keys; from release 0.6
     RECEIVING = 1               # flag of FRAME_PING
+    PIPELINED = 1               # flag of FRAME_OFFER: the sender queues FETCH frames; from 0.9
     BULK = 1                    # flag of FRAME_HELLO
     OUTDATED = 1                # flag of FRAME_BYE: the recipient runs on a stale copy of its data
     REMOVED = 2                 # flag of FRAME_BYE: the recipient is no longer a member

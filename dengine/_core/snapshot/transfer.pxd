@@ -1,7 +1,7 @@
 # Snapshot transfer from the leader to a follower that needs entries which were compacted away.
 #
-# The leader offers its newest snapshot with its heartbeats. The follower requests one piece at a
-# time, after writing the previous one, so a transfer can resume after either side restarts. It
+# The leader offers its newest snapshot with its heartbeats. The follower requests a window of
+# pieces and writes them one by one, so a transfer can resume after either side restarts. It
 # stays with the same file for as long as the leader has it open, because on a slow connection new
 # snapshots appear faster than one can be sent. The received file is verified and loaded into a new
 # store while the old one remains in use, or after it is freed if memory does not hold both. Roles
@@ -14,6 +14,7 @@ from dengine._core.base.interfaces cimport MAX_MEMBERS, Io, Job, Work
 from dengine._core.disk.worker cimport Worker
 from dengine._core.raft.wire cimport PieceFields
 from dengine._core.snapshot.file cimport SnapshotReader
+from dengine._core.snapshot.window cimport Window
 from dengine._core.store.kv cimport KV
 
 cdef enum:
@@ -42,7 +43,8 @@ ctypedef struct Source:         # the file being sent to one follower
     uint64_t size               # file size in bytes
     bint reading
     int sent                    # times it was sent completely over this connection
-    PieceFields request         # the pending request, if the slot's bit in `requesting` is set
+    PieceFields request         # the next request, if the slot's bit in `requesting` is set
+    uint64_t queued             # further requests, for the pieces that follow it
     uint64_t number             # of the requesting connection
     uint64_t requested_us       # time of the request
 
@@ -74,15 +76,20 @@ cdef class Transfer:
     # the leader's side
     cdef Source sources[MAX_MEMBERS]
     cdef uint32_t requesting                # bit mask of slots with a pending request
+    cdef int served_slot                    # most recently, so that followers take turns
     cdef Offer unusable                     # a file that cannot be sent intact; index 0: none
     cdef uint64_t next_us                   # when the next piece may be read, if the log is growing
     cdef uint64_t last                      # the log's last index when a piece was last read
     # the follower's side
     cdef Offer offer                        # index 0: no transfer in progress
     cdef int fd                             # of the .part file, or -1
-    cdef uint64_t written                   # bytes written
+    cdef uint64_t written                   # bytes in the file
+    cdef uint64_t arrived                   # also those in `unwritten` and those being written
+    cdef uint64_t requested                 # also those on their way
+    cdef list unwritten                     # pieces, in order
+    cdef bint is_pipelined                  # the last offer had that flag
+    cdef Window window
     cdef uint64_t due_us                    # when to request the next piece again
-    cdef uint64_t requested_us              # when it was first requested
     cdef uint64_t wait_us                   # request timeout: a multiple of the last piece's time
     cdef bint writing                       # the background worker is writing a piece
     cdef uint64_t unsynced                  # bytes written since the last sync
@@ -111,13 +118,15 @@ cdef class Transfer:
     # Close the file being sent to this slot, unless a read is in progress. It may be unlinked.
     cdef int close_source(self, int slot) except -1
     # Follower side.
-    cdef int reconnected(self) noexcept     # the pending request may have been lost
-    # `commit` is the follower's commit index. Return True to request the piece at `written`.
+    cdef int reconnected(self) noexcept     # the pending requests may have been lost
+    # `commit` is the follower's commit index. Return True if pieces must be requested.
     cdef bint on_offer(self, const Offer *offer, uint64_t commit, uint64_t now_us) except -1
+    # Return the offset of a piece that the caller must request, or -1.
+    cdef int64_t next_request(self, uint64_t now_us) noexcept
     # Return None, or a description of the protocol error. An empty piece means that the file is
     # gone, and the next offer will be accepted.
     cdef object on_piece(self, uint64_t index, uint32_t header_crc, uint64_t offset,
-                         const char *bytes, size_t n)
+                         const char *bytes, size_t n, uint64_t now_us)
     cdef bint on_written(self, const Job *job, uint64_t now_us) except -1   # True: request more
     cdef bint complete(self) noexcept                           # ready to be loaded
     cdef Loader load(self)
@@ -131,6 +140,7 @@ cdef class Transfer:
     cdef int close_file(self, int fd) except -1
     cdef bint find(self, int slot) except -1
     cdef int begin(self, const Offer *offer) except -1
+    cdef int write_next(self) except -1
     cdef bint failed(self, int error, uint64_t now_us) except -1
     cdef uint64_t resume_offset(self) noexcept
     cdef bytes part(self, uint64_t index)

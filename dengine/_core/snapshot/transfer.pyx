@@ -9,6 +9,7 @@ from dengine._core.base.interfaces cimport JOB_READ, JOB_SYNC, JOB_WRITE, PAGE
 from dengine._core.base.invariant cimport invariant
 from dengine._core.raft.wire cimport PIECE
 from dengine._core.snapshot.file cimport SNAPSHOT_RETRY_US, SNAPSHOT_SYNC, SnapshotHeader
+from dengine._core.snapshot.window cimport MAX_WINDOW, PieceRequest, note_arrival, request_for
 from dengine._core.store.kv cimport DetachedKV, free_detached_kv
 
 import re
@@ -19,6 +20,7 @@ from dengine.errors import CorruptionError, FormatError, StorageError
 
 cdef enum:
     PIECE_EVERY_US = 2500       # pacing while the log is being written: 100 MB/s
+    CATCH_UP_US = 20000         # of that pacing is made up for, as steps may be so far apart
     PIECE_RETRY_US = 1000000    # minimum request timeout; allows for a slow disk
     SPACE_RETRY_US = 1000000    # interval between checks whether an offered snapshot fits
 
@@ -142,6 +144,7 @@ cdef class Transfer:
     def __cinit__(self):
         cdef int i
         self.fd = -1
+        self.unwritten = []
         self.wait_us = PIECE_RETRY_US
         for i in range(MAX_MEMBERS):
             self.sources[i].fd = -1
@@ -173,12 +176,16 @@ cdef class Transfer:
     cdef int on_request(self, int slot, uint64_t number, const PieceFields *request,
                         uint64_t now_us) noexcept:
         cdef Source *s = &self.sources[slot]
+        s.requested_us = now_us
+        if self.requesting >> slot & 1 and s.number == number and continues(s, request):
+            s.queued += 1
+            return 0
         if s.number != number:
             s.sent = 0
         elif s.sent >= 2 and request.offset == 0:       # one retry may be due to the network
             self.mark_unusable(request)
         s.number = number
-        s.requested_us = now_us
+        s.queued = 0
         s.request = request[0]
         s.request.bytes = NULL                          # a request has no data
         self.requesting |= <uint32_t>1 << slot
@@ -191,15 +198,26 @@ cdef class Transfer:
 
     cdef int serve(self, uint64_t now_us, uint64_t last) except -2:
         """Reading a piece costs as much as many writes, so pace pieces while the log is growing."""
-        cdef int slot
+        cdef int slot = self.served_slot
+        cdef Source *s
         if now_us < self.next_us and last != self.last:
             return -1
-        for slot in range(MAX_MEMBERS):
-            if self.requesting >> slot & 1:
+        for _ in range(MAX_MEMBERS):
+            slot = (slot + 1) % MAX_MEMBERS
+            s = &self.sources[slot]
+            if not self.requesting >> slot & 1 or s.reading or not self.background.has_slots(1):
+                continue
+            self.served_slot = slot
+            self.last = last
+            self.next_us = now_us + PIECE_EVERY_US - min(
+                now_us - min(self.next_us, now_us), <uint64_t>CATCH_UP_US)
+            exists = self.read(slot)
+            if exists and s.queued:
+                s.queued -= 1
+                s.request.offset += PIECE
+            else:
                 self.requesting &= ~(<uint32_t>1 << slot)
-                self.next_us = now_us + PIECE_EVERY_US
-                self.last = last
-                return -1 if self.read(slot) else slot
+            return -1 if exists else slot
         return -1
 
     cdef bint read(self, int slot) except -1:
@@ -208,8 +226,6 @@ cdef class Transfer:
         cdef Piece *p
         cdef Job *job
         cdef uint64_t size
-        if s.reading or not self.background.has_slots(1):
-            return True                         # the follower will retry
         if not self.find(slot) or s.request.offset >= s.size:
             return False
         size = min(<uint64_t>PIECE, s.size - s.request.offset)
@@ -296,13 +312,31 @@ cdef class Transfer:
             error = self.begin(offer)
             if self.failed(error, now_us) and error == ENOSPC:
                 self.retry_us = now_us + SPACE_RETRY_US
-        if self.offer.index == 0 or self.complete() or now_us < self.due_us:
+        self.write_next()                       # in case the worker had no room
+        if self.arrived == self.offer.size or now_us < self.due_us:
             return False
         if self.due_us == 0:
-            self.requested_us = now_us
+            memset(&self.window, 0, sizeof(self.window))
+        self.window.pieces = 1
+        self.requested = self.arrived
         self.due_us = now_us + self.wait_us
         self.wait_us = min(2 * self.wait_us, <uint64_t>WAIT_US)
         return True
+
+    cdef int64_t next_request(self, uint64_t now_us) noexcept:
+        cdef uint64_t offset = self.requested
+        cdef uint64_t in_flight = (offset - self.arrived) // PIECE
+        cdef PieceRequest *request = request_for(&self.window, offset)
+        if (offset >= self.offer.size or offset - self.written >= MAX_WINDOW * PIECE
+                or in_flight >= (self.window.pieces if self.is_pipelined else 1)):
+            return -1
+        if request.in_flight == 0:              # a slow piece is timed from its first request
+            request.sent_us = now_us
+            request.in_flight = in_flight + 1
+        if in_flight == 0:                      # the disk may have held up this request
+            self.due_us = max(self.due_us, now_us + self.wait_us // 2)
+        self.requested += PIECE
+        return <int64_t>offset
 
     cdef int begin(self, const Offer *offer) except -1:
         """Resume or create the offered file's .part and remove others. Return 0 or an errno."""
@@ -318,7 +352,7 @@ cdef class Transfer:
                                O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, MODE)
         if self.fd < 0:
             return -self.fd
-        self.written = self.resume_offset()
+        self.written = self.arrived = self.requested = self.resume_offset()
         if self.written == 0:                   # discard data sent by another node
             self.io.close(self.io.ctx, self.fd)
             self.fd = self.io.open(self.io.ctx, self.part(offer.index),
@@ -338,23 +372,41 @@ cdef class Transfer:
         return min(<uint64_t>size, self.offer.size)
 
     cdef object on_piece(self, uint64_t index, uint32_t header_crc, uint64_t offset,
-                         const char *bytes, size_t n):
-        cdef Job *job
-        cdef char *copy
-        if (index != self.offer.index or header_crc != self.offer.header_crc or self.writing
-                or offset != self.written or self.fd < 0 or self.complete()):
-            return None                         # a duplicate, or from an earlier transfer
+                         const char *bytes, size_t n, uint64_t now_us):
+        cdef uint64_t took_us
+        if (index != self.offer.index or header_crc != self.offer.header_crc or self.fd < 0
+                or offset != self.arrived or offset == self.offer.size
+                or len(self.unwritten) >= MAX_WINDOW):
+            return None                         # a duplicate, after a lost one, or never requested
         if n == 0:
-            self.reset()
+            if self.writing:                    # ask again once the file can be closed
+                self.reconnected()
+            else:
+                self.reset()
             return None
-        if n > PIECE or n > self.offer.size - self.written:
+        if n > PIECE or n > self.offer.size - self.arrived:
             return "a snapshot piece with an unexpected length"
-        if not self.background.has_slots(1):
-            return None
-        copy = <char *>malloc(n)
+        self.unwritten.append(bytes[:n])
+        self.arrived += n
+        self.requested = max(self.requested, self.arrived)
+        took_us = note_arrival(&self.window, offset, now_us)
+        self.wait_us = min(max(<uint64_t>PIECE_RETRY_US, TIMEOUT_FACTOR * took_us),
+                           <uint64_t>WAIT_US)
+        self.due_us = now_us + self.wait_us
+        self.write_next()
+        return None
+
+    cdef int write_next(self) except -1:
+        """One write at a time: a later one that succeeded after a failure would leave a hole."""
+        if self.writing or not self.unwritten or not self.background.has_slots(1):
+            return 0
+        cdef bytes piece = self.unwritten.pop(0)
+        cdef size_t n = len(piece)
+        cdef char *copy = <char *>malloc(n)
+        cdef Job *job
         if copy == NULL:
             raise MemoryError
-        memcpy(copy, bytes, n)
+        memcpy(copy, <const char *>piece, n)
         job = self.background.slot()
         job.kind = JOB_WRITE
         self.unsynced += n
@@ -363,7 +415,7 @@ cdef class Transfer:
             self.unsynced = 0
         job.tag = TRANSFER
         job.fd = self.fd
-        job.offset = offset
+        job.offset = self.written
         job.parts = 1
         job.iov[0].iov_base = copy
         job.iov[0].iov_len = n
@@ -371,7 +423,7 @@ cdef class Transfer:
         self.writing = True
         FAILPOINT(b"transfer.write")
         self.background.submit()
-        return None
+        return 0
 
     cdef bint on_written(self, const Job *job, uint64_t now_us) except -1:
         self.writing = False
@@ -381,11 +433,7 @@ cdef class Transfer:
         invariant(self.written <= self.offer.size,
                   "no more of a snapshot is written than was offered")
         self.received += job.iov[0].iov_len
-        self.wait_us = min(
-            max(<uint64_t>PIECE_RETRY_US, TIMEOUT_FACTOR * (now_us - self.requested_us)),
-            <uint64_t>WAIT_US)
-        self.requested_us = now_us
-        self.due_us = now_us + self.wait_us
+        self.write_next()
         return not self.complete()
 
     cdef bint failed(self, int error, uint64_t now_us) except -1:
@@ -440,5 +488,13 @@ cdef class Transfer:
         self.fd = -1
         self.loader = None
         memset(&self.offer, 0, sizeof(self.offer))
-        self.written = self.unsynced = 0
+        self.written = self.arrived = self.requested = self.unsynced = 0
+        self.unwritten.clear()
         return self.reconnected()
+
+
+cdef bint continues(const Source *s, const PieceFields *request) noexcept:
+    """Return whether a request is for the piece after the pending ones. Any other replaces them."""
+    return (request.index == s.request.index and request.header_crc == s.request.header_crc
+            and request.offset == s.request.offset + (s.queued + 1) * PIECE
+            and s.queued < MAX_WINDOW)
