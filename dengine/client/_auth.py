@@ -39,8 +39,10 @@ class Credentials(NamedTuple):
         token = self.token
         if self.token_file:
             latest = latest_token(self)
-            with suppress(ConfigError):  # it is missing or empty while it is rewritten
-                latest.token = read_token(self.token_file, stamp(self.token_file)) or latest.token
+            if (now := stamp(self.token_file)) != latest.stamp:
+                with suppress(ConfigError):  # it is missing or empty while it is rewritten
+                    token = read_token(self.token_file, now) or latest.token
+                    latest.token, latest.stamp = token, now
             token = latest.token
         return f"Authorization: Bearer {token}\r\n" if token else ""
 
@@ -105,6 +107,7 @@ class LatestToken:
 
     def __init__(self, token: str) -> None:
         self.token = token
+        self.stamp = -1  # of the file at that time
 
 
 @contextmanager
@@ -139,10 +142,11 @@ def latest_token(credentials: Credentials) -> LatestToken:
 
 def stamp(file: str) -> int:
     """Return a number that changes with the file, or 0 if it does not exist."""
-    with suppress(OSError):
+    try:
         found = os.stat(file)
-        return found.st_mtime_ns + found.st_size  # it may be emptied and filled in one clock tick
-    return 0
+    except OSError:
+        return 0
+    return found.st_mtime_ns + found.st_size  # it may be emptied and filled in one clock tick
 
 
 def load_credentials(

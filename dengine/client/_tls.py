@@ -10,6 +10,7 @@ from dengine._model.interrupts import ignoring
 from dengine._system.tls_errors import explain_tls_error
 
 CHUNK_BYTES = 1 << 16  # bytes to encrypt or read at a time
+RECORD_BYTES = 1 << 14  # the most plaintext that one TLS record holds
 HEADER_BYTES = 5  # of a TLS record
 # Alerts with which a server rejects the client. It has read no request in that case.
 REJECTION_ALERTS = ("CERTIFICATE", "UNKNOWN_CA", "ACCESS_DENIED", "HANDSHAKE_FAILURE")
@@ -74,10 +75,14 @@ class TlsSocket:
     def recv(self, _: int) -> bytes:
         """Return all available plaintext, since poll would not report any that stays buffered."""
         parts: list[bytes] = []
+        if not (
+            self.incoming.pending or self.pending
+        ):  # an exception would cost more than the read
+            self.fill()
         while True:
             try:
-                parts.append(self.tls.read(CHUNK_BYTES))
-                if not parts[-1]:
+                parts.append(self.tls.read(RECORD_BYTES))
+                if not (parts[-1] and self.incoming.pending):
                     return b"".join(parts)
             except ssl.SSLWantReadError:
                 if parts:
