@@ -4,7 +4,9 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import closing
 from itertools import count
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
@@ -17,6 +19,7 @@ from dengine._model.arguments import (
     check_consistency,
     check_key,
 )
+from dengine._model.outcomes import failure
 from dengine._model.types import (
     PAGE_ITEMS,
     Bytes,
@@ -45,17 +48,20 @@ from dengine.client._deadline import Deadlines
 from dengine.client._groups import (
     ALONE,
     LARGE_BYTES,
+    MAX_WAIT_S,
     MIN_CALLS,
     MIN_TIMEOUT_S,
+    NEW_CONNECTION_WAIT_S,
     Alone,
     GetGroups,
     PutGroups,
 )
 from dengine.client._mixins import prefer_mixins
-from dengine.client._retry import FIRST_WAIT_S, LATENCY_SAMPLES, open_connection
+from dengine.client._retry import FIRST_WAIT_S, new_connection, open_connection
 from dengine.client._slots import Slots
-from dengine.errors import Error, RequestError
+from dengine.errors import Error, OverloadedError, RequestError
 
+MAX_REQUESTS = 100  # of single calls, unless `max_calls` is given
 LIMITS_CACHE_S = 60.0  # how long the nodes' size limits are cached
 T = TypeVar("T")
 
@@ -64,11 +70,12 @@ class LoopState:
     """What a client keeps for the event loop that uses it."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, max_calls: int, deadlines: Deadlines
+        self, loop: asyncio.AbstractEventLoop, max_calls: int | None, deadlines: Deadlines
     ) -> None:
         self.loop = loop
-        self.calls = Slots(max_calls)
-        self.leases = Slots(max_calls)  # for leases and locks, which must not wait behind calls
+        self.calls = Slots(max_calls or sys.maxsize)
+        self.requests = Slots(max_calls or MAX_REQUESTS)  # of the calls that are not in a group
+        self.leases = Slots(max_calls or MAX_REQUESTS)  # and locks; they must not wait behind calls
         self.responses = Responses(loop)
         self.gets = GetGroups(loop)
         self.puts = PutGroups(loop, deadlines)
@@ -82,8 +89,8 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
     Cancelling a call aborts its connection, but a write may still be applied.
 
     Args:
-        max_calls: How many calls run concurrently, 100 by default. Others wait, which counts
-            towards their timeout.
+        max_calls: How many calls run concurrently. Others wait, which counts towards their
+            timeout. The default is 100, not counting gets and puts that share a request.
     """
 
     def __init__(
@@ -91,13 +98,13 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
         endpoints: str | Sequence[str],
         timeout: float = 6.0,
         *,
-        max_calls: int = 100,
+        max_calls: int | None = None,
         silence: float = 5.0,
         token: File | None = None,
         ca: File | None = None,
         certificate: File | tuple[File, File] | None = None,
     ) -> None:
-        if max_calls < 1:
+        if max_calls is not None and max_calls < 1:
             raise ValueError(f"max_calls must be at least 1, not {max_calls}")
         self._max_calls = max_calls
         self._renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer] = {}
@@ -112,7 +119,7 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
         prefer_mixins(cls, AsyncClient)
 
     def __getstate__(self) -> dict[str, Any]:
-        return super().__getstate__() | {"max_calls": self._max_calls}
+        return super().__getstate__() | ({"max_calls": self._max_calls} if self._max_calls else {})
 
     def __setstate__(self, arguments: dict[str, Any]) -> None:
         AsyncClient.__init__(self, **arguments)
@@ -150,21 +157,24 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
                 state.calls.taken >= MIN_CALLS
                 and len(data) <= LARGE_BYTES
                 and self._may_group(seconds)
-                and (grouped := state.puts.write(name, data, started := monotonic(), self._attempt))
+                and (grouped := state.puts.write((name, data, seconds), self))
             ):
+                started = monotonic()
                 if type(result := await grouped) is int:
                     return result
-                seconds -= min(monotonic() - started, FIRST_WAIT_S)
+                seconds -= min(monotonic() - started, seconds / 2)
                 if isinstance(result, Retry):
-                    return await self._drive(result.request(name, data), seconds, state)
-            return await self._drive(kv.put(name, data, None), seconds, state)
+                    return await self._send(result.request(name, data), seconds, state)
+            return await self._send(kv.put(name, data, None), seconds, state)
         finally:
             state.calls.release()
 
     def _may_group(self, seconds: float) -> bool:
+        """A group may take a quarter of the timeout, and so may the fetch of its deadline."""
         return (
             seconds >= MIN_TIMEOUT_S
-            and self._latency.seconds < FIRST_WAIT_S / 2  # or the group would be too slow
+            and (slow_s := self._latency.slow_s) <= MAX_WAIT_S
+            and slow_s <= seconds / 4
             and not _tracing.is_active()  # each call has a span of its own
         )
 
@@ -183,10 +193,10 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
             value: bytes | Alone | None = ALONE
             if state.calls.taken >= MIN_CALLS and not state.gets.pause and self._may_group(seconds):
                 started = monotonic()
-                value = await state.gets.read(name, consistency, self._attempt)
-                seconds -= min(monotonic() - started, FIRST_WAIT_S)  # more: the loop was blocked
+                value = await state.gets.read(name, consistency, self)
+                seconds -= min(monotonic() - started, seconds / 2)  # more: the loop was blocked
             if value is ALONE:
-                value = await self._drive(kv.get(name, None, consistency), seconds, state)
+                value = await self._send(kv.get(name, None, consistency), seconds, state)
         finally:
             state.calls.release()
         state.gets.record(value)
@@ -242,9 +252,25 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
         if not slots.take():
             seconds -= await slots.wait(seconds)
         try:
-            return await self._drive(request, seconds, state)
+            return await (self._drive if for_lease else self._send)(request, seconds, state)
         finally:
             slots.release()
+
+    async def _send(self, request: Request[T], seconds: float, state: LoopState) -> T:
+        """Send the request of one call. That of a lost group goes first, as its window is open."""
+        if not state.requests.take():
+            may_be_applied = request.unknown_since is not None
+            try:
+                seconds -= await state.requests.wait(seconds, is_urgent=may_be_applied)
+            except OverloadedError:
+                if may_be_applied:
+                    what = "a request got no response, and this client was too busy to repeat it"
+                    raise failure("OUTCOME_UNKNOWN", what=what) from None
+                raise
+        try:
+            return await self._drive(request, seconds, state)
+        finally:
+            state.requests.release()
 
     if TYPE_CHECKING:  # every write that `_writes` builds is a Request
 
@@ -278,18 +304,28 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
             raise
         return results[0]
 
+    async def _obtain_deadline(self, seconds: float) -> None:
+        with closing(self._deadlines.obtain(self._leader.endpoints, seconds)) as steps:
+            for step in steps:
+                assert not isinstance(step, Connection)
+                await ready(*step)
+
     async def _attempt(self, request: Request[Any]) -> Response | None:
-        """Send a request once, if a connection is open. Raise TransportError after FIRST_WAIT_S.
+        """Send a request once, if an address is healthy. Raise TransportError if it is slow.
 
         Unlike a short timeout, giving up does not count against the node.
         """
         now = started = self._network.now()
-        if (connection := open_connection(self._leader.before(request), now)) is None:
-            return None
+        endpoints = self._leader.before(request)
+        wait_s = max(FIRST_WAIT_S, self._latency.slow_s)
+        if (connection := open_connection(endpoints, now)) is None:
+            wait_s = max(wait_s, NEW_CONNECTION_WAIT_S)
+            if (connection := new_connection(endpoints, now)) is None:
+                return None
         try:
             connection.start(request, now)
             while (response := connection.advance()) is None:
-                if (left := started + FIRST_WAIT_S - now) <= 0:
+                if (left := started + wait_s - now) <= 0:
                     raise connection.transport_error("no response in time")
                 await ready([connection.fd], [connection.fd] * connection.waits_to_send, left)
                 now = self._network.now()
@@ -299,7 +335,7 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
         connection.last_activity = now
         if response.status == 200:
             connection.address.responded = started
-            self._latency.seconds += (now - started - self._latency.seconds) / LATENCY_SAMPLES
+            self._latency.record(now - started)
         connection.finish(response)
         return response
 

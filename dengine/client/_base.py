@@ -110,6 +110,7 @@ class BaseClient:
 
     def _after_fork(self) -> None:
         """Leave the existing connections to the parent process."""
+        self._deadlines.fetch_ends = 0.0
         self._leader.close()
         for endpoint in self._endpoints:
             endpoint.after_fork()

@@ -163,6 +163,11 @@ class Connection(Generic[A]):
         """Whether to poll for writability as well as readability."""
         return not (self.fully_sent or getattr(self.sock, "reads", False))
 
+    @property
+    def has_begun(self) -> bool:
+        """Whether any part of the request may have left, also as ciphertext."""
+        return bool(self.sent or getattr(self.sock, "pending_bytes", 0))
+
     def advance(self) -> Response | None:
         """Send and receive what is possible now. Raises TransportError.
 

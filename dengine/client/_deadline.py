@@ -12,11 +12,12 @@ from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
 from dengine._model.outcomes import DEADLINE_PASSED
+from dengine.client._commands.batch import DEFAULTS, LIMITS, Limits
 from dengine.client._commands.kv import Request
 from dengine.client._connection import Response
 from dengine.client._endpoint import Endpoint
 from dengine.client._network import Network
-from dengine.client._retry import LARGE_BYTES, DeadlinePassed, Latency, Steps, send
+from dengine.client._retry import LARGE_BYTES, DeadlinePassed, Latency, RetryLoop, Steps
 from dengine.errors import Error, UnavailableError
 
 T = TypeVar("T")
@@ -25,21 +26,49 @@ Send = Callable[[Sequence[Endpoint], Request[T], float, list[T]], Steps[None]]
 FETCH_SHARE = 1 / 8  # of a write's timeout; the default leaves a node its 5 s to respond
 MAX_FETCH_S = 2.0
 FETCH_LATENCIES = 4  # at least, since a fetch that times out costs the write its open connection
+RECONNECT_LATENCIES = 3  # which the write then needs, for TCP, TLS and itself
+MIN_REFETCH_S = 1.0  # a write with less time left does not fetch again
+POLL_S = 0.001  # at least, between two looks at another call's fetch
 REFRESH_SHARE = 0.75  # of a deadline's lifetime; then one call fetches the next for all others
-PAUSE_S = 1.0  # between fetches that bring no deadline
+PAUSE_S = 1.0  # between fetches that reach a server, but bring no deadline
 
 
 class Offer(NamedTuple):
-    header: str  # for a request, with its CRLF
-    reuse_s: float
+    limits: Limits
+    header: str = ""  # for a request, with its CRLF
+    reuse_s: float = 0.0
 
 
-def offer_in(response: Response) -> Offer | None:
+def offer_in(response: Response) -> Offer:
+    limits = LIMITS.result(response) if response.status == 200 else DEFAULTS
     found = re.fullmatch(r"(\d{1,18}); max-age=(\d{1,9})", response.header(b"Dengine-Deadline"))
-    return Offer(f"Dengine-Deadline: {found[1]}\r\n", int(found[2])) if found else None
+    if found is None:
+        return Offer(limits)
+    return Offer(limits, f"Dengine-Deadline: {found[1]}\r\n", int(found[2]))
 
 
 FETCH = Request("GET", "/limits", "", b"", offer_in)
+
+
+class Fetch(RetryLoop[Offer]):
+    """Tries each address at most once.
+
+    It moves on from a silent address, or the write would go to a frozen proxy without a deadline.
+    """
+
+    def can_attempt(self, now: float) -> bool:
+        return self.targets.has_untried() and super().can_attempt(now)
+
+    def start_round(self, now: float) -> None:
+        return None
+
+    def failure(self) -> Error:
+        """Leave unfinished handshakes to the write, which may have no time for new ones."""
+        error = super().failure()
+        for connection in [*self.in_flight.values()]:
+            if not connection.has_begun:
+                connection.address.hand_over(self.in_flight.pop(connection.fd), self.now())
+        return error
 
 
 def needs_deadline(request: Request[T]) -> bool:
@@ -73,6 +102,8 @@ class Deadlines:
         self.latency = latency
         self.network = network
         self.current = Deadline()
+        self.limits = DEFAULTS  # of the node that last responded to a fetch
+        self.fetch_ends = 0.0  # at the latest; 0 if none is in progress
 
     def is_due(self, deadline: Deadline, now: float) -> bool:
         """Return whether a write must fetch another deadline."""
@@ -91,17 +122,17 @@ class Deadlines:
         try:
             if request.deadline is None:
                 if self.is_due(deadline := self.current, now):
-                    deadline, timeout = yield from self.fetch(endpoints, timeout)
+                    deadline, timeout = yield from self.obtain(endpoints, timeout)
                     now = self.network.now()
-                request.deadline = deadline.header
+                self.assign(deadline, request)
             try:
                 yield from send_write(endpoints, request, timeout, results)
                 return
             except DeadlinePassed:
                 self.current = Deadline()
             timeout -= self.network.now() - now
-            deadline, timeout = yield from self.fetch(endpoints, timeout)
-            request.deadline = deadline.header
+            deadline, timeout = yield from self.obtain(endpoints, timeout)
+            self.assign(deadline, request)
             request.may_renew = False
             yield from send_write(endpoints, request, timeout, results)
         except UnavailableError as error:
@@ -109,29 +140,71 @@ class Deadlines:
                 self.current = Deadline()
             raise
 
-    def fetch(self, endpoints: Sequence[Endpoint], timeout: float) -> Steps[tuple[Deadline, float]]:
-        """Try to replace the current deadline. Return the one to use, and the rest of `timeout`.
+    def assign(self, deadline: Deadline, request: Request[T]) -> None:
+        request.deadline = deadline.header
+        request.deadline_expires = deadline.expires
+        request.refresh_deadline = self.refresh
 
-        It moves on from a silent address, or the write would go to a frozen proxy without one.
+    def refresh(
+        self, endpoints: Sequence[Endpoint], request: Request[T], timeout: float
+    ) -> Steps[None]:
+        """Give another deadline to a write of which no byte has been sent."""
+        if timeout >= MIN_REFETCH_S:
+            deadline, _ = yield from self.obtain(endpoints, timeout)
+            self.assign(deadline, request)
+
+    def obtain(
+        self, endpoints: Sequence[Endpoint], timeout: float
+    ) -> Steps[tuple[Deadline, float]]:
+        """Return the deadline for a write, and the rest of its `timeout`.
+
+        Only one call fetches at a time. The others poll, which works alike in threads and tasks,
+        and one of them takes over if that call is cancelled.
         """
-        started, wall = self.network.now(), self.network.wall_time()
+        network = self.network
+        now = started = network.now()
+        seconds = self.fetch_seconds(timeout)
+        while self.is_due(deadline := self.current, now) and (left := started + seconds - now) > 0:
+            if now >= self.fetch_ends:
+                deadline = yield from self.fetch(endpoints, left)
+                break
+            if not deadline.has_expired(now, network.wall_time()):
+                break
+            yield (), (), min(left, max(POLL_S, (now - started) / 8))
+            now = network.now()
+        else:
+            if deadline.has_expired(now, network.wall_time()):
+                deadline = Deadline()
+        return deadline, timeout - min(network.now() - started, seconds)  # more: it was blocked
+
+    def fetch_seconds(self, timeout: float) -> float:
+        """Return how long a write may wait for a deadline, or 0 to leave the fetch to another."""
         share = min(timeout * FETCH_SHARE, MAX_FETCH_S)
         seconds = max(share, FETCH_LATENCIES * self.latency.seconds)
-        old = self.current
-        if seconds > timeout / 2:  # leave it to a write that has more time
-            if old.has_expired(started, wall):
-                self.current = old = Deadline()
-            return old, timeout
-        self.current = old._replace(refresh_at=min(started + PAUSE_S, old.expires))
-        offers: list[Offer | None] = []
-        with suppress(Error):  # the write will report it
-            yield from send(self.network, endpoints, seconds, Latency(), FETCH, offers)
-        now = self.network.now()
-        if offers and (offer := offers[0]):
-            header, reuse_s = offer
-            refresh_at = started + reuse_s * REFRESH_SHARE
-            new = self.current = Deadline(header, refresh_at, started + reuse_s, wall + reuse_s)
-        elif (new := self.current).has_expired(now, wall):
-            wall = self.network.wall_time()
-            new = self.current = Deadline("", now + PAUSE_S, now + PAUSE_S, wall + PAUSE_S)
-        return new, timeout - min(now - started, seconds)  # more: the event loop was blocked
+        needed = max(seconds, RECONNECT_LATENCIES * self.latency.shortest)
+        return seconds if seconds + needed <= timeout else 0.0
+
+    def fetch(self, endpoints: Sequence[Endpoint], seconds: float) -> Steps[Deadline]:
+        """Try to replace the current deadline, and return the one to use."""
+        started, wall = self.network.now(), self.network.wall_time()
+        fetch = Fetch(self.network, endpoints, seconds, Latency(), FETCH, started)
+        header, reuse_s = "", 0.0
+        try:
+            self.fetch_ends = started + seconds
+            with suppress(Error):  # the write will report it
+                self.limits, header, reuse_s = yield from fetch.steps()
+            now = self.network.now()
+            if header:
+                refresh_at = started + reuse_s * REFRESH_SHARE
+                new = Deadline(header, refresh_at, started + reuse_s, wall + reuse_s)
+                self.latency.shortest = self.latency.shortest or fetch.latency.shortest
+            elif not (old := self.current).has_expired(now, wall):
+                new = old._replace(refresh_at=min(now + PAUSE_S, old.expires))
+            elif fetch.window.attempts:
+                new = Deadline("", now + PAUSE_S, now + PAUSE_S, self.network.wall_time() + PAUSE_S)
+            else:  # no address is reachable, so each write asks again before it is sent
+                new = Deadline()
+            self.current = new
+            return new
+        finally:
+            self.fetch_ends = 0.0

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from dengine.client._tls import TlsSocket
 
 MAX_IDLE_S = 10.0  # maximum idle time before reuse; nodes close connections after 15 s
+HAND_OVER_S = 0.1  # the same for a connection that may never be established
 CURRENT_S = 1.0  # how long a lookup or a response shows that an address belongs to its host name
 TLS_RECORDS = b"\x15", b"\x16"  # the first byte of an alert, and of a handshake
 NO_SUCH_NAME = socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME)
@@ -103,6 +104,15 @@ class Address:
                 idle.pop(0).close()
         except IndexError:
             pass
+
+    def hand_over(self, connection: Connection[Address], now: float) -> None:
+        """Leave a connection that is still being opened to a request that follows at once."""
+        connection.last_activity = now + HAND_OVER_S - MAX_IDLE_S
+        if connection.idle is self.idle:
+            self.busy.discard(connection)
+            self.idle.append(connection)
+        else:
+            connection.close()
 
     def close(self) -> None:
         """Close the idle connections. Busy ones are closed when they are released."""

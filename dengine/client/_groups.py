@@ -12,17 +12,17 @@ from __future__ import annotations
 import asyncio
 import os
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Collection
 from contextlib import suppress
 from enum import Enum, auto
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 from dengine._model.types import Consistency
 from dengine._system.clock import monotonic
 from dengine.client._commands import puts, txn
 from dengine.client._commands.batch import DEFAULTS, LIMITS
 from dengine.client._commands.kv import Request
-from dengine.client._commands.puts import Pair, Retry
+from dengine.client._commands.puts import Retry
 from dengine.client._connection import Response, TransportError
 from dengine.client._deadline import Deadlines
 from dengine.client._retry import decode, is_result
@@ -30,12 +30,16 @@ from dengine.errors import Error
 
 MIN_CALLS = 8  # in flight, from which a client is busy enough to form groups
 MAX_CALLS = 50  # so that the node can serve one group while the client handles another
+MAX_GROUPS = 100  # of one kind in flight, each on a connection
 MIN_TIMEOUT_S = 1.0  # a call with less has no time to spare for a group that fails
+MAX_WAIT_S = 2.0  # for a group's response, which leaves most of the retry window
+NEW_CONNECTION_WAIT_S = 0.25  # at least, if the group needs a handshake
 LARGE_BYTES = 4096  # of a value that is quicker to transfer without JSON
 PAUSE_CALLS = 1000  # that go alone after a failed group
 SETTINGS_CACHE_S = 10.0
 T = TypeVar("T")
 Call = TypeVar("Call")
+Put = tuple[bytes, bytes, float]  # a key, a value and a timeout
 
 
 class Alone(Enum):
@@ -43,8 +47,13 @@ class Alone(Enum):
 
 
 ALONE: Final = Alone.ALONE  # the result of a call that has to send its own request
-# Sends a request once. It returns None if no connection is open, and raises TransportError.
-Attempt = Callable[[Request[Any]], Awaitable[Response | None]]
+
+
+class Sender(Protocol):
+    """What a group needs of its client."""
+
+    async def _attempt(self, request: Request[Any]) -> Response | None: ...
+    async def _obtain_deadline(self, seconds: float) -> None: ...
 
 
 class Groups(ABC, Generic[Call, T]):
@@ -56,42 +65,38 @@ class Groups(ABC, Generic[Call, T]):
         self.loop = loop
         self.unsent: dict[asyncio.Future[T | Alone], Call] | None = None
         self.pause = 0  # calls that go alone before the next group
-        self.settings = DEFAULTS  # of the nodes
-        self.settings_expire = 0.0
+        self.in_flight = 0  # groups
 
     @abstractmethod
-    async def request(self, calls: list[Call], results: list[T | Alone], attempt: Attempt) -> None:
+    async def request(self, calls: list[Call], results: list[T | Alone], client: Sender) -> None:
         """Make the attempt, and update the results. They must hold even if this is cancelled."""
 
-    async def refresh_settings(self, attempt: Attempt) -> Alone:
-        self.settings_expire = monotonic() + SETTINGS_CACHE_S
-        with suppress(TransportError, Error):
-            if (response := await attempt(LIMITS)) is None:
-                self.settings_expire = 0.0
-            elif is_result(response, LIMITS):
-                self.settings = decode(LIMITS, response)
-        return ALONE
+    async def prepare(self, calls: Collection[Call], client: Sender) -> None:
+        """Get what the request needs. Calls that are cancelled meanwhile are not sent."""
 
-    def join(self, call: Call, attempt: Attempt) -> Awaitable[T | Alone]:
+    def join(self, call: Call, client: Sender) -> Awaitable[T | Alone]:
         result: asyncio.Future[T | Alone] = self.loop.create_future()
         if self.unsent is None or len(self.unsent) >= MAX_CALLS:
-            return self.send({result: call}, attempt)
+            return self.send({result: call}, client)
         self.unsent[result] = call
         return result
 
-    async def send(
-        self, group: dict[asyncio.Future[T | Alone], Call], attempt: Attempt
-    ) -> T | Alone:
+    async def send(self, group: dict[asyncio.Future[T | Alone], Call], client: Sender) -> T | Alone:
         """Let other calls join the group, and send it. Each has a result, however this ends."""
+        if self.in_flight >= MAX_GROUPS:
+            return ALONE
         results: list[T | Alone] = [ALONE] * MAX_CALLS
+        self.in_flight += 1
         try:
             await self.collect(group)
+            await self.prepare(group.values(), client)
             group = {future: call for future, call in group.items() if not future.cancelled()}
             if len(group) >= self.min_size:
-                await self.request([*group.values()], results, attempt)
+                await self.request([*group.values()], results, client)
         except (TransportError, Error):
             self.pause = PAUSE_CALLS
         finally:
+            self.in_flight -= 1
             for future, result in zip(group, results, strict=False):
                 if not future.cancelled():
                     future.set_result(result)
@@ -113,6 +118,8 @@ class GetGroups(Groups[bytes, bytes | None]):
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(loop)
         self.pause = PAUSE_CALLS
+        self.settings = DEFAULTS  # of the nodes
+        self.settings_expire = 0.0
 
     def record(self, value: bytes | None) -> None:
         """Note the result of any get. Only past values tell how large the next ones may be."""
@@ -122,25 +129,34 @@ class GetGroups(Groups[bytes, bytes | None]):
             self.pause -= 1
 
     async def read(
-        self, key: bytes, consistency: Consistency | None, attempt: Attempt
+        self, key: bytes, consistency: Consistency | None, client: Sender
     ) -> bytes | Alone | None:
         """Read the key as part of a group, if a linearizable read is what the caller would get."""
         # Asking for the settings could move the client, which an eventual read must not do.
         if consistency != "eventual" and monotonic() >= self.settings_expire:
-            return await self.refresh_settings(attempt)
+            return await self.refresh_settings(client)
         default = self.settings.consistency  # None if the nodes are older than 0.7
         if default is None or (consistency or default) != "linearizable":
             return ALONE
         if len(key) > self.settings.key_bytes:  # a get is refused, but a transaction is not
             return ALONE
-        return await self.join(key, attempt)
+        return await self.join(key, client)
+
+    async def refresh_settings(self, client: Sender) -> Alone:
+        self.settings_expire = monotonic() + SETTINGS_CACHE_S
+        with suppress(TransportError, Error):
+            if (response := await client._attempt(LIMITS)) is None:
+                self.settings_expire = 0.0
+            elif is_result(response, LIMITS):
+                self.settings = decode(LIMITS, response)
+        return ALONE
 
     async def request(
-        self, calls: list[bytes], results: list[bytes | Alone | None], attempt: Attempt
+        self, calls: list[bytes], results: list[bytes | Alone | None], client: Sender
     ) -> None:
         request = txn.get_many(calls, "linearizable")
         request.headers += "Dengine-Combined: gets\r\n"
-        if (response := await attempt(request)) is None:
+        if (response := await client._attempt(request)) is None:
             return
         if is_result(response, request):
             results[:] = decode(request, response)
@@ -148,39 +164,45 @@ class GetGroups(Groups[bytes, bytes | None]):
             self.pause = PAUSE_CALLS
 
 
-class PutGroups(Groups[Pair, int | Retry]):
+class PutGroups(Groups[Put, int | Retry]):
     min_size = 2
 
     def __init__(self, loop: asyncio.AbstractEventLoop, deadlines: Deadlines) -> None:
         super().__init__(loop)
         self.deadlines = deadlines
 
-    def write(
-        self, key: bytes, value: bytes, now: float, attempt: Attempt
-    ) -> Awaitable[int | Retry | Alone] | None:
-        """Write the key as part of a group. Return None unless the nodes take it in one."""
+    def write(self, put: Put, client: Sender) -> Awaitable[int | Retry | Alone] | None:
+        """Write the key as part of a group. Return None if the nodes would not take it in one."""
         if self.pause:
             self.pause -= 1
             return None
-        if now >= self.settings_expire:
-            return self.refresh_settings(attempt)
-        settings = self.settings
-        if not settings.puts or len(key) > settings.key_bytes or len(value) > settings.value_bytes:
+        key, value, _ = put
+        limits = self.deadlines.limits
+        if limits is not DEFAULTS and not (
+            limits.puts and len(key) <= limits.key_bytes and len(value) <= limits.value_bytes
+        ):
             return None
-        return self.join((key, value), attempt)
+        return self.join(put, client)
+
+    async def prepare(self, calls: Collection[Put], client: Sender) -> None:
+        deadlines = self.deadlines
+        if deadlines.is_due(deadlines.current, deadlines.network.now()):
+            await client._obtain_deadline(min(timeout for _, _, timeout in calls))
 
     async def request(
-        self, calls: list[Pair], results: list[int | Retry | Alone], attempt: Attempt
+        self, calls: list[Put], results: list[int | Retry | Alone], client: Sender
     ) -> None:
         current, now = self.deadlines.current, self.deadlines.network.now()
-        if self.deadlines.is_due(current, now):  # a single put fetches one
+        if current.has_expired(now, self.deadlines.network.wall_time()):
+            return
+        if not self.deadlines.limits.puts:
             return
         prefix, deadline = os.urandom(16).hex(), current.header
         lost = [Retry(f"{prefix}{index}", deadline, now) for index in range(len(calls))]
-        request = puts.request(calls, lost)
+        request = puts.request([call[:2] for call in calls], lost)
         results[:] = lost
         try:
-            response = await attempt(request)
+            response = await client._attempt(request)
         except TransportError as error:
             if not error.sent:
                 results[:] = [ALONE] * len(calls)

@@ -70,9 +70,22 @@ class DeadlinePassed(Exception):
 
 
 class Latency:
-    """The moving average of one client's response times."""
+    """The response times of one client."""
 
-    seconds = 0.0
+    seconds = 0.0  # their moving average, which starts from 0
+    shortest = 0.0  # 0 until there is one
+
+    def record(self, seconds: float) -> None:
+        self.seconds += (seconds - self.seconds) / LATENCY_SAMPLES
+        if seconds < self.shortest or not self.shortest:
+            self.shortest = seconds
+
+    @property
+    def slow_s(self) -> float:
+        """After how long a response is late, even on a new connection."""
+        return HEDGE_LATENCY_FACTOR * (
+            self.seconds if self.seconds > self.shortest else self.shortest
+        )
 
 
 def open_connection(endpoints: Sequence[Endpoint], now: float) -> Connection[Address] | None:
@@ -81,6 +94,16 @@ def open_connection(endpoints: Sequence[Endpoint], now: float) -> Connection[Add
         for address in endpoint.addresses:
             if not address.failed:
                 return address.reuse(now)
+    return None
+
+
+def new_connection(endpoints: Sequence[Endpoint], now: float) -> Connection[Address] | None:
+    """Connect to the first healthy address, unless that needs a lookup. Raises TransportError."""
+    for endpoint in endpoints:
+        for address in endpoint.addresses:
+            if not address.failed:
+                is_current = not endpoint.is_name or now < address.responded + CURRENT_S
+                return address.connect() if is_current else None
     return None
 
 
@@ -104,7 +127,7 @@ def send(
     try:
         # With a short timeout, the attempt on the next node is due before FIRST_WAIT_S has passed.
         if timeout >= FIRST_WAIT_S * (len(endpoints) + 1) and request.unknown_since is None:
-            first = open_connection(endpoints, started)
+            first = None if request.own_connection else open_connection(endpoints, started)
         if first is not None:
             first.start(request, started)
             try:
@@ -121,7 +144,7 @@ def send(
                     connection.last_activity = now = network.now()
                     connection.address.responded = started
                     connection.finish(response)
-                    latency.seconds += (now - started - latency.seconds) / LATENCY_SAMPLES
+                    latency.record(now - started)
                     results.append(decode(request, response))
                     return
             except TransportError as lost:
@@ -153,6 +176,7 @@ class RetryLoop(Generic[T]):
         request: Request[T],
         started: float,
     ) -> None:
+        self.network = network
         self.now = network.now
         self.request = request
         self.latency = latency
@@ -186,6 +210,8 @@ class RetryLoop(Generic[T]):
                     active = self.in_flight | self.probes.in_flight
                     writers = [fd for fd, each in active.items() if each.waits_to_send]
                     yield [*active, *self.lookups.pending], writers, until - now
+                    if self.window.attempts == 0:
+                        yield from self.refresh_deadline()
                     response = self.advance_all()
                 else:
                     break
@@ -198,6 +224,25 @@ class RetryLoop(Generic[T]):
                 connection.abort()
             self.lookups.close()
         return decode(self.request, response)
+
+    def refresh_deadline(self) -> Steps[None]:
+        """Replace a stale or missing deadline, since the write may be about to leave at last."""
+        request = self.request
+        while request.refresh_deadline and self.now() >= request.deadline_expires:
+            if any(each.has_begun for each in self.in_flight.values()):
+                return
+            was_reachable = self.is_reachable()
+            left = self.schedule.deadline - self.now()
+            yield from request.refresh_deadline(self.targets.endpoints, request, left)
+            for connection in self.in_flight.values():
+                connection.start(request, connection.started)
+            if was_reachable or not self.is_reachable():  # else the outage ended during the fetch
+                return
+
+    def is_reachable(self) -> bool:
+        """Return whether the handshake of an attempt can continue."""
+        writers = [fd for fd, each in self.in_flight.items() if each.waits_to_send]
+        return bool(self.in_flight and self.network.wait(self.in_flight, writers, 0))
 
     # ----------------------------------------------------------------------------------- schedule
     def can_attempt(self, now: float) -> bool:
@@ -290,15 +335,18 @@ class RetryLoop(Generic[T]):
             return self.look_up(target, now, fallback=None)
         endpoint = target.endpoint
         if not target.failed:
-            if connection := target.reuse(now):
+            if connection := self.reuse(target, now):
                 return connection
             if now < endpoint.resolved + BURST_S:
                 return target.connect()
         # Until then, the address is taken to belong to its name.
         current_until = max(target.responded + CURRENT_S, self.lookups.take_confirmation(target))
         if now < current_until or not endpoint.is_name:
-            return target.reuse(now) or target.connect()
+            return self.reuse(target, now) or target.connect()
         return self.look_up(endpoint, now, fallback=target)
+
+    def reuse(self, address: Address, now: float) -> Connection[Address] | None:
+        return None if self.request.own_connection else address.reuse(now)
 
     def look_up(
         self, endpoint: Endpoint, now: float, fallback: Address | None
@@ -431,7 +479,7 @@ class RetryLoop(Generic[T]):
         if is_partial and not request.write:  # from a node before 0.5
             self.record_failure(address, Reason("the response has no results"))
             return None
-        self.latency.seconds += (now - started - self.latency.seconds) / LATENCY_SAMPLES
+        self.latency.record(now - started)
         address.mark_responded(started)
         for slower in self.in_flight.values():
             if slower.started < started and slower.address is not address:
@@ -549,6 +597,12 @@ class Targets:
                 if chosen is None or target.failed < chosen.failed:
                     chosen = target
         return chosen
+
+    def has_untried(self) -> bool:
+        targets = (
+            each for endpoint in self.endpoints for each in endpoint.addresses or (endpoint,)
+        )
+        return any(each not in self.tried for each in targets)
 
     def mark_tried(self, target: Target) -> None:
         self.tried.append(target)

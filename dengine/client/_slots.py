@@ -27,13 +27,15 @@ class Slots:
         self.taken += 1
         return True
 
-    async def wait(self, seconds: float) -> float:
+    async def wait(self, seconds: float, *, is_urgent: bool = False) -> float:
         """Wait for a slot after `take` has failed, and return how long that took."""
         started = monotonic()
         loop = asyncio.get_running_loop()
         waiter: asyncio.Future[bool] = loop.create_future()
         timer = loop.call_later(min(seconds, MAX_TIMEOUT_S), set_result, waiter, False)
         self.waiters[waiter] = None
+        if is_urgent:
+            self.waiters.move_to_end(waiter, last=False)
         try:
             has_slot = await waiter
         except asyncio.CancelledError:

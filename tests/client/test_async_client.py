@@ -97,7 +97,7 @@ def test_idle_connections_are_closed(peer: Peer) -> None:
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=60) as client:
             (address,) = client._endpoints[0].addresses
-            await asyncio.gather(*(client.put("k", "v") for _ in range(5)))
+            await asyncio.gather(*(client.get("k") for _ in range(5)))
             assert len(address.idle) == 5
             for connection in address.idle[:3]:
                 connection.last_activity -= 60

@@ -1,5 +1,6 @@
 """The deadline that keeps an attempt from being applied after its result has been forgotten."""
 
+import asyncio
 import itertools
 import json
 import re
@@ -7,12 +8,14 @@ import time
 
 import pytest
 
-from dengine import Client, errors
+from dengine import AsyncClient, Client, errors
 from dengine._model.outcomes import DEADLINE_PASSED, OUTCOMES
 from dengine._server.http.idempotency import deadline_times
 from dengine.client._deadline import Deadline
 from dengine.client._retry import LARGE_BYTES
+from tests.client import simulation
 from tests.support.cluster import Cluster, eventually, request
+from tests.support.engines import run, until
 from tests.support.fake_node import drop, hang, serving
 
 DETAIL = OUTCOMES["PROPOSED_NOTHING"].detail(DEADLINE_PASSED)
@@ -124,6 +127,104 @@ def test_reads_and_large_writes_have_no_deadline(peer):
         client.get("k")
         client.put("k", bytes(LARGE_BYTES))
     assert carried == ["1", None, None]
+
+
+def test_fetch_tries_each_address_once(peer, kind):
+    def fail(handler):
+        return handler.path == "/limits" and not handler.answer(503, b"<html>")
+
+    peer.deadlines, peer.fail = None, fail
+    with kind(peer.url, timeout=20) as client:
+        client.put("k", "v")
+    assert peer.requests == ["GET /limits", "PUT /kv/k"]
+
+
+def test_waiters_of_a_fetch_keep_their_timeouts_and_survive_its_cancellation(peer):
+    async def main():
+        async with AsyncClient(peer.url, timeout=20) as client:
+            first = asyncio.create_task(client.put("k", "v"))
+            await until("it fetches", lambda: hanging)
+            carried = script(peer)
+            patient = asyncio.gather(*(client.put("k", "v") for _ in range(3)))
+            await client.put("k", "v", timeout=2)
+            first.cancel()
+            await patient
+            assert carried == [None, "1", "1", "1"]
+
+    hanging = []
+    peer.deadlines, peer.fail = None, lambda handler: hanging.append(1) or hang(handler)
+    run(main())
+
+
+def test_forked_child_does_not_wait_for_the_fetch_of_its_parent(peer):
+    carried = script(peer)
+    with Client(peer.url) as client:
+        client._deadlines.fetch_ends = float("inf")
+        client._after_fork()
+        client.put("k", "v")
+    assert carried == ["1"]
+
+
+class Distant(simulation.World):
+    """One node, whose deadlines are the time at which it gave them."""
+
+    round_trip_s = 0.0
+    fault = None
+
+    def __init__(self):
+        super().__init__(1)
+        self.owners["192.0.2.1"] = self
+        self.carried = []
+        self.client = type("Simulated", (Client,), {"_network": self})("192.0.2.1:8081", 120)
+
+    def connect(self, family, address):
+        sock, established = super().connect(family, address), self.time + self.round_trip_s
+        sock.is_writable = lambda: self.time >= established and self.fault != "gone"
+        self.later(self.round_trip_s, int)
+        return sock
+
+    def serve(self, request, reply):
+        if request.startswith(b"PUT"):
+            self.carried += [int(n) for n in re.findall(rb"Deadline: (\d+)", request)] or [None]
+        headers = {"Dengine_Revision": 1, "Dengine_Deadline": f"{self.time:.0f}; max-age=11"}
+        response = simulation.response(200, {"revision": 1}, **headers)
+        is_lost = self.fault == "lossy" and request.startswith(b"PUT")
+        self.later(self.round_trip_s, reply, None if is_lost else response)
+
+    def fail_for(self, seconds, fault):
+        self.fault = fault
+        self.later(seconds, setattr, self, "fault", None)
+
+
+@pytest.mark.parametrize("fault", ["dead", "gone"])
+@pytest.mark.parametrize("outage_s", [0.3, 2.5, 3.3, 45])
+@pytest.mark.parametrize("is_new", [False, True])
+def test_write_after_an_outage_has_a_current_deadline(fault, outage_s, is_new):
+    world = Distant()
+    if not is_new:
+        world.client.put("k", "v")
+        world.client.close()
+    world.fail_for(outage_s, fault)
+    world.client.put("k", "v")
+    assert world.carried[-1] >= world.time - 11
+
+
+def test_deadline_that_was_sent_is_kept_although_it_is_stale():
+    world = Distant()
+    world.client.put("k", "v")
+    world.sleep(8)
+    world.fail_for(7, "lossy")
+    world.client.put("k", "v")
+    assert len(world.carried) > 5
+    assert set(world.carried) == {1000}
+
+
+def test_fetch_does_not_take_the_time_that_a_distant_write_needs():
+    world = Distant()
+    world.round_trip_s = 0.45
+    for idle_s in (0, 0, 2, 2, 20, 0):
+        world.sleep(idle_s)
+        assert world.client.put("k", "v", timeout=1) == 1
 
 
 def offered_ms(port):

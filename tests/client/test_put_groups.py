@@ -7,11 +7,13 @@ import json
 import re
 import time
 from contextlib import ExitStack, asynccontextmanager
+from math import inf
 
 import pytest
 
 from dengine import Client, errors
 from dengine._system.clock import monotonic
+from dengine.client._deadline import Deadline
 from dengine.client._retry import RETRY_WINDOW_S
 from tests.client.test_groups import FIRST_GROUPED, KEYS, Recording, busy_client
 from tests.released.versions import RELEASED, Mixed
@@ -33,7 +35,6 @@ SETTINGS = {
 def _regardless_of_speed(monkeypatch):
     monkeypatch.setattr("dengine.client._tracing.is_active", lambda: False)
     monkeypatch.setattr("dengine.client._async.FIRST_WAIT_S", 20)
-    monkeypatch.setattr("dengine.client._groups.SETTINGS_CACHE_S", 1000)
     monkeypatch.setattr("dengine.client._groups.PAUSE_CALLS", len(KEYS))
 
 
@@ -58,7 +59,7 @@ async def busy_writer(*ports, **options):
     async with Recording([f"127.0.0.1:{port}" for port in ports], **options) as client:
         for _ in range(2):
             assert kinds(await write(client)) == {int}
-        client._deadlines.is_due = lambda *_: False
+        client._deadlines.current = Deadline(client._deadlines.current.header, inf, inf, inf)
         client.groups()
         yield client
 
@@ -228,9 +229,45 @@ def test_what_a_group_tells_about_a_put_whose_retry_is_refused(peer, respond, er
 @asynccontextmanager
 async def writer_of(peer):
     async with busy_writer(peer.server_port) as client:
-        groups = client._loop_state().puts
-        groups.settings = groups.settings._replace(puts=50)
+        client._deadlines.limits = client._deadlines.limits._replace(puts=50)
         yield client
+
+
+def test_put_of_a_lost_group_that_gets_no_slot_is_unknown(peer):
+    async def main():
+        async with writer_of(peer) as client:
+            peer.fail = drop
+            client._latency.seconds = client._latency.shortest = 0.0
+            client._loop_state().requests.limit = 0
+            results = await write(client, timeout=1)
+            assert kinds(results[:FIRST_GROUPED]) == {errors.OverloadedError}
+            assert kinds(results[FIRST_GROUPED:]) == {errors.OutcomeUnknownError}
+
+    run(main())
+
+
+@pytest.mark.parametrize(("max_calls", "in_flight"), [(None, 400), (100, 100)])
+def test_only_an_explicit_max_calls_limits_grouped_puts(node, max_calls, in_flight):
+    async def main():
+        async with busy_writer(node.http, max_calls=max_calls) as client:
+            client._latency.seconds = 0.3  # a slow link does not end grouping either
+            with paused(node.process.pid):
+                puts = write(client, KEYS * 10)
+                await until("groups are sent", lambda: "/puts" in client.paths)
+                assert client.groups() == in_flight // 50
+            assert kinds(await puts) == {int}
+
+    run(main())
+
+
+def test_group_does_not_use_an_expired_deadline(node):
+    async def main():
+        async with busy_writer(node.http) as client:
+            client._deadlines.current = Deadline("Dengine-Deadline: 1\r\n")
+            assert kinds(await write(client)) == {int}
+            assert len(client.paths) == FIRST_GROUPED + 1
+
+    run(main())
 
 
 def test_retry_window_starts_with_the_group(peer, monkeypatch):
@@ -339,7 +376,6 @@ def test_puts_are_applied_once_while_leaders_are_frozen_and_killed(tmp_path, mon
             assert client.groups() > 20
 
     monkeypatch.setattr("dengine.client._async.FIRST_WAIT_S", 0.1)
-    monkeypatch.setattr("dengine.client._groups.SETTINGS_CACHE_S", 1)
     with Cluster(tmp_path) as cluster, ExitStack() as stack:
         ports = ports_of(cluster)
         ports = ports[:3] if way == "direct" else [stack.enter_context(proxy(way, ports, tmp_path))]
@@ -358,7 +394,6 @@ def test_old_nodes_or_a_proxy_that_forbids_the_route(tmp_path, monkeypatch, old)
             await write_and_check(client, cluster, lambda _: None)
             return client.groups()
 
-    monkeypatch.setattr("dengine.client._groups.SETTINGS_CACHE_S", 0.1)
     forbid = {"recursive_error_pages": "location = /puts { return 403; } recursive_error_pages"}
     with (
         Mixed(tmp_path, dict.fromkeys(old, RELEASED["0.7"])) as cluster,

@@ -70,7 +70,7 @@ def test_write_keeps_its_deadline_while_another_thread_discards_it(peer):
         client._deadlines.current = type(client._deadlines.current)()
 
     peer.fail, carried = record, []
-    for within in ("Deadlines.write", "Deadlines.fetch", "Deadlines.is_due"):
+    for within in ("Deadlines.write", "Deadlines.obtain", "Deadlines.fetch", "Deadlines.is_due"):
         for point in switch_points(within):
             with dengine.Client(peer.url, WAIT_S) as client, point(discard):
                 client.put("first", "fetches a deadline")

@@ -251,8 +251,14 @@ class HttpBackend(BaseClient, Database):
         return QueuePosition(key_ahead(waiters, key, token), revision)
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> Watch:
+        """The watch ends with its connection, so it leaves the open one for taking the lock."""
         state = WatchState(key, None, None, None, since, False, self._silence)
-        return self._open_watch(state, lambda request: self._drive(request, RETRY_DELAY_S), timeout)
+        seconds = max(RETRY_DELAY_S, min(self._latency.slow_s, timeout))
+        return self._open_watch(
+            state,
+            lambda request: self._drive(request._replace(own_connection=True), seconds),
+            timeout,
+        )
 
     def _machine(self, name: str, kind: type[Machine] | None) -> MachineProxy:
         return RemoteMachine(self._request, name, kind)

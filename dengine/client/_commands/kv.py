@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from dataclasses import dataclass, replace
 from functools import partial
+from math import inf
 from typing import Any, Generic, NamedTuple, TypeVar
 from urllib.parse import quote, unquote
 
@@ -56,7 +57,11 @@ class Request(Generic[T]):
     needs_results: bool = False  # a transaction; a deduplicated attempt has none
     reads_only: bool = False  # although it is a POST
     is_eventual: bool = False  # its query asks for eventual consistency; see LeaderSearch.before
+    own_connection: bool = False  # it leaves the open connections to other requests
     deadline: str | None = None  # the header of all attempts, once it is chosen; see _deadline.py
+    # Until a byte has been sent, `refresh_deadline` replaces it after this time.
+    deadline_expires: float = inf
+    refresh_deadline: Callable[..., Generator[Any, None, None]] | None = None
     may_renew: bool = True  # it may get another deadline
     unknown_since: float | None = None  # when it was sent in a group, if that may have applied it
 
