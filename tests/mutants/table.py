@@ -2433,4 +2433,36 @@ MUTANTS = {
             "tests/node/test_postponed.py::test_deadline_of_a_write_without_a_key_is_checked_after_the_wait",
         ),
     ),
+    1597: Mutant(
+        "a snapshot piece is written although an earlier one is missing",
+        "Snapshots",
+        ("tests/core/test_transfer_window.py",),
+    ),
+    1598: Mutant(
+        "pieces that follow a failed write are written later",
+        "Snapshots",
+        ("tests/core/test_transfer_window.py",),
+    ),
+    1599: Mutant(
+        "a piece is written before the last write has ended",
+        "Snapshots",
+        ("tests/core/test_transfer_window.py",),
+    ),
+    1600: Mutant(
+        "a stale deadline is replaced after the write was sent",
+        "Clients",
+        (
+            "tests/client/test_deadline.py::test_deadline_that_was_sent_is_kept_although_it_is_stale",
+        ),
+    ),
+    1601: Mutant(
+        "a write after an outage has a stale deadline, or none",
+        "Clients",
+        ("tests/client/test_deadline.py::test_write_after_an_outage_has_a_current_deadline",),
+    ),
+    1602: Mutant(
+        "a put of a lost group that gets no slot reports that nothing was changed",
+        "Clients",
+        ("tests/client/test_put_groups.py::test_put_of_a_lost_group_that_gets_no_slot_is_unknown",),
+    ),
 }
