@@ -37,6 +37,7 @@ PROGRAMS = {
     "embedded": ("--rounds 1 --seconds 0.2 --keys 1000", "--rounds 3"),
     "store": ("--rounds 1 --seconds 0.03 --keys 300 --new-keys 10000", "--rounds 3"),
     "tls": ("--rounds 1 --seconds 0.1 --keys 1000", "--rounds 3 --seconds 0.5"),
+    "distance": ("--rounds 1 --seconds 0.02", "--rounds 3"),
     "processes": ("--rounds 1 --seconds 0.03 --keys 300", "--rounds 3"),
     "proxied": (
         "--rounds 1 --seconds 0.1 --tail-seconds 0.1 --keys 300",

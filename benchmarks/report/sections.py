@@ -166,6 +166,14 @@ MEMORY.add("server with 100,000 keys", "memory, 100,000 keys")
 MEMORY.add("server with 1,000,000 keys", "memory, 1,000,000 keys")
 MEMORY.add("reader of a directory", "readers: memory", peers=(LIMIT,))
 
+# It needs root, so a run may lack it. The published table then stays as it is.
+DISTANCE = Section("Distant nodes with TLS", "distance, ", "s", ETCD)
+for apart in ("1 ms", "20 ms"):
+    DISTANCE.add(f"{apart}: get")
+    DISTANCE.add(f"{apart}: put")
+    DISTANCE.add(f"{apart}: get, 1,000 tasks", unit="/s")
+    DISTANCE.add(f"{apart}: put, 1,000 tasks", unit="/s")
+
 SECTIONS = [
     NGINX,
     DIRECT,

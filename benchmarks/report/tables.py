@@ -4,7 +4,7 @@ from statistics import median
 from textwrap import fill, wrap
 
 from benchmarks.report.figures import LIMIT, Row, Run, amount, number
-from benchmarks.report.sections import NO_NGINX, SECTIONS, USES, Section
+from benchmarks.report.sections import DISTANCE, NO_NGINX, SECTIONS, USES, Section
 
 NOISY = 0.1  # above this share of background load, a run should be repeated
 HEAD = ["dengine", "peer", "ratio (95% CI)"]
@@ -79,10 +79,21 @@ def section_table(run: Run, section: Section) -> str:
     return as_markdown(table if has_others else [line[:-1] for line in table])
 
 
+def distance_table(run: Run) -> str:
+    table = [["Round trip and workload", "dengine", "Peer", "Ratio (95% CI)", "Floor"]]
+    table.append(["---", *["--:"] * 4])
+    for row in run.best_rows(DISTANCE.figures.values()):
+        floor = run.measurements[row.figure.measurement]["floor"][0]
+        table.append([*published([row])[:-1], amount(floor, row.figure.unit)])
+    return f"{as_markdown(table)}\nMeasured on {run.machine}, with etcd {run.versions['etcd']}.\n"
+
+
 def markdown(run: Run) -> dict[str, str]:
     """Return the generated parts of docs/benchmarks.md, by the name in their markers."""
     source = fill(f"Measured by `{run.command}` on {setup(run)}.", WIDTH, break_on_hyphens=False)
     parts = {section.title: section_table(run, section) for section in SECTIONS}
+    if run.best_rows(DISTANCE.figures.values()):
+        parts[DISTANCE.title] = distance_table(run)
     return parts | {"setup": f"{source}\n"}
 
 
