@@ -174,6 +174,7 @@ async def write_pieces(
     hold = current_hold()
     # A watch waits behind large requests only to encode a large event, and a backup never does.
     is_urgent = response.endless or response.size is not None
+    keeps_turn = True
     async for piece in pieces:
         size = len(piece)
         if piece:  # an empty chunk would end the response
@@ -187,7 +188,11 @@ async def write_pieces(
             else:
                 await write_counted(writer, piece)
             del piece
-        await (writer.writable() or asyncio.sleep(0))
+        # A range sends two pieces in each turn, which makes up for the cost of taking turns.
+        keeps_turn = not (keeps_turn or is_urgent or size > WRITE_BYTES or memory.is_full())
+        if (writable := writer.writable()) is None and keeps_turn:
+            continue
+        await (writable or asyncio.sleep(0))
         # An endless stream waits for room itself, and results are freed only by sending them.
         if not (response.endless or hold.is_final):
             await memory.room(hold.size)
