@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import closing
 from itertools import count
@@ -61,7 +60,8 @@ from dengine.client._retry import FIRST_WAIT_S, new_connection, open_connection
 from dengine.client._slots import Slots
 from dengine.errors import Error, OverloadedError, RequestError
 
-MAX_REQUESTS = 100  # of single calls, unless `max_calls` is given
+MAX_CALLS = 2000  # unless `max_calls` is given
+MAX_REQUESTS = 100  # of those, the ones that are not in a group
 LIMITS_CACHE_S = 60.0  # how long the nodes' size limits are cached
 T = TypeVar("T")
 
@@ -73,7 +73,7 @@ class LoopState:
         self, loop: asyncio.AbstractEventLoop, max_calls: int | None, deadlines: Deadlines
     ) -> None:
         self.loop = loop
-        self.calls = Slots(max_calls or sys.maxsize)
+        self.calls = Slots(max_calls or MAX_CALLS)
         self.requests = Slots(max_calls or MAX_REQUESTS)  # of the calls that are not in a group
         self.leases = Slots(max_calls or MAX_REQUESTS)  # and locks; they must not wait behind calls
         self.responses = Responses(loop)
@@ -90,7 +90,7 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
 
     Args:
         max_calls: How many calls run concurrently. Others wait, which counts towards their
-            timeout. The default is 100, not counting gets and puts that share a request.
+            timeout. The default is 100, or 2,000 with the gets and puts that share a request.
     """
 
     def __init__(

@@ -9,13 +9,14 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from math import inf
 from typing import NamedTuple, TypeVar
 
 from dengine._model.outcomes import DEADLINE_PASSED
 from dengine.client._commands.batch import DEFAULTS, LIMITS, Limits
 from dengine.client._commands.kv import Request
-from dengine.client._connection import Response
-from dengine.client._endpoint import Endpoint
+from dengine.client._connection import Connection, Response, TransportError
+from dengine.client._endpoint import Address, Endpoint
 from dengine.client._network import Network
 from dengine.client._retry import LARGE_BYTES, DeadlinePassed, Latency, RetryLoop, Steps
 from dengine.errors import Error, UnavailableError
@@ -27,6 +28,7 @@ FETCH_SHARE = 1 / 8  # of a write's timeout; the default leaves a node its 5 s t
 MAX_FETCH_S = 2.0
 FETCH_LATENCIES = 4  # at least, since a fetch that times out costs the write its open connection
 RECONNECT_LATENCIES = 3  # which the write then needs, for TCP, TLS and itself
+MAX_ROUND_TRIP_S = 1.0  # a slower response has waited for something else, such as an election
 MIN_REFETCH_S = 1.0  # a write with less time left does not fetch again
 POLL_S = 0.001  # at least, between two looks at another call's fetch
 REFRESH_SHARE = 0.75  # of a deadline's lifetime; then one call fetches the next for all others
@@ -51,10 +53,19 @@ FETCH = Request("GET", "/limits", "", b"", offer_in)
 
 
 class Fetch(RetryLoop[Offer]):
-    """Tries each address at most once.
+    """Tries each address once. Only one request whose connection was lost is repeated.
 
     It moves on from a silent address, or the write would go to a frozen proxy without a deadline.
     """
+
+    may_repeat = True
+
+    def on_error(self, connection: Connection[Address], error: TransportError) -> None:
+        super().on_error(connection, error)
+        if error.sent and self.may_repeat and not self.targets.has_untried():
+            self.may_repeat = False
+            others = [each for each in self.targets.tried if each is not connection.address]
+            self.targets.start_round(without=others)
 
     def can_attempt(self, now: float) -> bool:
         return self.targets.has_untried() and super().can_attempt(now)
@@ -87,6 +98,7 @@ class Deadline(NamedTuple):
     refresh_at: float = 0.0
     expires: float = 0.0
     wall_expires: float = 0.0  # the monotonic clock stops while a laptop sleeps
+    waited_s: float = inf  # if its fetch timed out, after how long
 
     def has_expired(self, now: float, wall: float) -> bool:
         return now >= self.expires or wall >= self.wall_expires
@@ -121,7 +133,7 @@ class Deadlines:
         now = self.network.now()
         try:
             if request.deadline is None:
-                if self.is_due(deadline := self.current, now):
+                if self.is_due(deadline := self.current, now) or not deadline.header:
                     deadline, timeout = yield from self.obtain(endpoints, timeout)
                     now = self.network.now()
                 self.assign(deadline, request)
@@ -151,7 +163,8 @@ class Deadlines:
         """Give another deadline to a write of which no byte has been sent."""
         if timeout >= MIN_REFETCH_S:
             deadline, _ = yield from self.obtain(endpoints, timeout)
-            self.assign(deadline, request)
+            if deadline.header:  # a stale one is safer than none
+                self.assign(deadline, request)
 
     def obtain(
         self, endpoints: Sequence[Endpoint], timeout: float
@@ -164,11 +177,13 @@ class Deadlines:
         network = self.network
         now = started = network.now()
         seconds = self.fetch_seconds(timeout)
-        while self.is_due(deadline := self.current, now) and (left := started + seconds - now) > 0:
+        while (self.is_due(deadline := self.current, now) or deadline.waited_s < seconds / 2) and (
+            left := started + seconds - now
+        ) > 0:
             if now >= self.fetch_ends:
                 deadline = yield from self.fetch(endpoints, left)
                 break
-            if not deadline.has_expired(now, network.wall_time()):
+            if deadline.header and not deadline.has_expired(now, network.wall_time()):
                 break
             yield (), (), min(left, max(POLL_S, (now - started) / 8))
             now = network.now()
@@ -181,7 +196,7 @@ class Deadlines:
         """Return how long a write may wait for a deadline, or 0 to leave the fetch to another."""
         share = min(timeout * FETCH_SHARE, MAX_FETCH_S)
         seconds = max(share, FETCH_LATENCIES * self.latency.seconds)
-        needed = max(seconds, RECONNECT_LATENCIES * self.latency.shortest)
+        needed = max(seconds, RECONNECT_LATENCIES * min(self.latency.shortest, MAX_ROUND_TRIP_S))
         return seconds if seconds + needed <= timeout else 0.0
 
     def fetch(self, endpoints: Sequence[Endpoint], seconds: float) -> Steps[Deadline]:
@@ -198,10 +213,11 @@ class Deadlines:
                 refresh_at = started + reuse_s * REFRESH_SHARE
                 new = Deadline(header, refresh_at, started + reuse_s, wall + reuse_s)
                 self.latency.shortest = self.latency.shortest or fetch.latency.shortest
-            elif not (old := self.current).has_expired(now, wall):
+            elif (old := self.current).header and not old.has_expired(now, wall):
                 new = old._replace(refresh_at=min(now + PAUSE_S, old.expires))
             elif fetch.window.attempts:
-                new = Deadline("", now + PAUSE_S, now + PAUSE_S, self.network.wall_time() + PAUSE_S)
+                ends, wall_ends = now + PAUSE_S, self.network.wall_time() + PAUSE_S
+                new = Deadline("", ends, ends, wall_ends, seconds if fetch.in_flight else inf)
             else:  # no address is reachable, so each write asks again before it is sent
                 new = Deadline()
             self.current = new

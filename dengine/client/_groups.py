@@ -15,6 +15,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Collection
 from contextlib import suppress
 from enum import Enum, auto
+from math import inf
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from dengine._model.types import Consistency
@@ -195,7 +196,7 @@ class PutGroups(Groups[Put, int | Retry]):
         current, now = self.deadlines.current, self.deadlines.network.now()
         if current.has_expired(now, self.deadlines.network.wall_time()):
             return
-        if not self.deadlines.limits.puts:
+        if not self.deadlines.limits.puts or current.waited_s < inf:  # a call may have more time
             return
         prefix, deadline = os.urandom(16).hex(), current.header
         lost = [Retry(f"{prefix}{index}", deadline, now) for index in range(len(calls))]

@@ -26,6 +26,7 @@ class TlsSocket:
     """A TLS connection with the interface of a non-blocking socket, including BlockingIOError."""
 
     reads = True  # it needs data from the server before it can send
+    has_ended = False  # the server has closed its side of TLS, though perhaps not of TCP
 
     def __init__(
         self,
@@ -75,14 +76,13 @@ class TlsSocket:
     def recv(self, _: int) -> bytes:
         """Return all available plaintext, since poll would not report any that stays buffered."""
         parts: list[bytes] = []
-        if not (
-            self.incoming.pending or self.pending
-        ):  # an exception would cost more than the read
-            self.fill()
+        if not (self.incoming.pending or self.pending or self.has_ended):
+            self.fill()  # first, since SSLWantReadError costs more than the read
         while True:
             try:
                 parts.append(self.tls.read(RECORD_BYTES))
-                if not (parts[-1] and self.incoming.pending):
+                self.has_ended = not parts[-1]
+                if self.has_ended or not self.incoming.pending:
                     return b"".join(parts)
             except ssl.SSLWantReadError:
                 if parts:
@@ -90,6 +90,7 @@ class TlsSocket:
                 self.flush()
                 self.fill()
             except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
+                self.has_ended = True
                 return b"".join(parts)
             except ssl.SSLError as error:
                 if any(word in str(error.reason) for word in REJECTION_ALERTS):

@@ -139,6 +139,17 @@ def test_fetch_tries_each_address_once(peer, kind):
     assert peer.requests == ["GET /limits", "PUT /kv/k"]
 
 
+def test_fetch_that_is_cut_off_is_repeated(peer):
+    def fail(handler):
+        carried.append(script(peer))
+        return drop(handler)
+
+    peer.deadlines, peer.fail, carried = None, fail, []
+    with Client(peer.url, 20) as client:
+        client.put("k", "v")
+    assert carried == [["1"]]
+
+
 def test_waiters_of_a_fetch_keep_their_timeouts_and_survive_its_cancellation(peer):
     async def main():
         async with AsyncClient(peer.url, timeout=20) as client:
@@ -217,6 +228,17 @@ def test_deadline_that_was_sent_is_kept_although_it_is_stale():
     world.client.put("k", "v")
     assert len(world.carried) > 5
     assert set(world.carried) == {1000}
+
+
+def test_hurried_write_or_a_slow_first_response_takes_no_deadline_from_others():
+    world = Distant()
+    world.round_trip_s = 0.1
+    for timeout in (1, 30):
+        world.client.put("k", "v", timeout=timeout)
+    world.sleep(20)
+    world.client._latency.shortest = 2.0
+    world.client.put("k", "v", timeout=6)
+    assert [bool(each) for each in world.carried] == [False, True, True]
 
 
 def test_fetch_does_not_take_the_time_that_a_distant_write_needs():

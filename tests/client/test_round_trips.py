@@ -102,6 +102,15 @@ def test_concurrent_puts(url, network, state, puts, groups):
     assert network.connections <= 7 + groups
 
 
+def test_puts_beyond_the_limit_of_calls_are_grouped_too(url, network):
+    async def main():
+        async with AsyncClient(url, 60) as db:
+            await asyncio.gather(*(db.put("burst/0", "v") for _ in range(8000)))
+
+    run(main())
+    assert len(network.requests) < 400
+
+
 def test_threads_share_one_fetch(peer, network):
     def offers():
         eventually("the others wait", lambda: len(waiting) == 8, WAIT_S)
