@@ -31,7 +31,7 @@ SMALL = 64 << 10  # bytes; about what any connection may buffer
 CHECK_S = 0.01  # between checks for room, while anything waits for it
 WAKES = 256  # streams resumed per check
 STALLED_S = 2.0  # without reading, before an attached process must give up its memory
-READ_COST_S = 0.0002  # what a large read of an attached process counts for in an iteration
+TXN_COST_S = 0.0002  # what a large transaction of an attached process counts for in an iteration
 FEW_OLD_BYTES = 1 << 20  # of replaced values, which a pin may keep even if memory is full
 T = TypeVar("T")
 
@@ -271,19 +271,19 @@ class Backlog:
         self.waiting: asyncio.Task[None] | None = None  # for a turn among the large requests
         self.has_turn = self.has_worked = False
 
-    def take_turn(self) -> bool:
+    def take_turn(self, runs_later: bool = False) -> bool:
         """Return whether large work may start, as `pace` would. If not, `resume` will be called.
 
-        A read may run later, when it is allowed, so the work is charged in advance.
+        Work that `runs_later`, when the driver allows it, is charged in advance.
         """
         if self.has_turn:  # the first step of a turn is certain, so that all continue eventually
             may_start = not (self.has_worked and pacing.is_late(self.loop))
             self.has_worked = True
         else:
             may_start = not pacing.must_wait()
-        if may_start:
-            pacing.charge(READ_COST_S)
-        elif self.waiting is None:
+        if may_start and runs_later:
+            pacing.charge(TXN_COST_S)
+        if not may_start and self.waiting is None:
             self.waiting = self.loop.create_task(self.resume_in_turn())
         return may_start
 

@@ -184,7 +184,7 @@ cdef class Connection:
         self.scheduled = True
         while (self.confirmed and not self.paused and not self.calls.backlog.must_wait()
                and self.calls.backlog.take_turn()):
-            self.respond_to_read(self.confirmed.pop())
+            self.respond_to_read(self.confirmed.pop(0))
         while not (blocked := self.paused or self.in_flight + len(self.confirmed) >= MAX_IN_FLIGHT):
             head = <const RequestHead *>(<const char *>self.received + at)
             if end - at < sizeof(RequestHead):
@@ -242,7 +242,7 @@ cdef class Connection:
         if pending.op == TXN or pending.is_txn:
             size = estimate_results(self.core.kv, pending.command or pending.key)
             pending.weight = HEAVY + size // WEIGHT_BYTES
-            if size > SMALL and not self.calls.backlog.take_turn():
+            if size > SMALL and not self.calls.backlog.take_turn(runs_later=True):
                 return False
             if size > LARGE:
                 if self.calls.backlog.must_wait():
