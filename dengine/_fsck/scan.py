@@ -16,7 +16,7 @@ from dengine._fsck.findings import SEGMENT_NAME, SNAPSHOT_NAME, Severity
 from dengine._fsck.verify import Verification
 from dengine._model.names import ADMIN_TOKEN_FILE, CLOCK_FILE, LOG_FILE, SOCKET_FILE, START_FILE
 from dengine._system.backend import PORTABLE
-from dengine._system.dirlock import flock_holder, probe_holder
+from dengine._system.dirlock import locker, probe_holder
 
 MAX_ATTEMPTS = 10  # a running node may compact files away during a scan
 
@@ -111,11 +111,9 @@ def lock_holder(path: str) -> int:
         try:
             lock = os.fstat(fd)
             written = os.pread(fd, 32, 0).decode(errors="replace").strip()
-            return (
-                probe_holder(fd, written)
-                if PORTABLE
-                else flock_holder((lock.st_dev, lock.st_ino), written)
-            )
+            # /proc may be missing, and does not show the locks of other containers.
+            listed = not PORTABLE and locker((lock.st_dev, lock.st_ino), written)
+            return listed or probe_holder(fd, written)
         finally:
             os.close(fd)
     except OSError:

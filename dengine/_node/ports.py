@@ -185,8 +185,6 @@ def _bind(number: str, port: int) -> socket.socket:
     family, kind, protocol, _, where = socket.getaddrinfo(
         number, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST
     )[0]
-    if not PORTABLE and _is_bound(family, where):
-        raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
     sock = _socket(family, kind, protocol)
     try:
         if PORTABLE:  # only Linux can undo listen(), so just bind, exclusively if possible
@@ -212,34 +210,6 @@ def _socket(family: int, kind: int = socket.SOCK_STREAM, protocol: int = 0) -> s
         with suppress(OSError):  # let :: cover IPv4 too
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
     return sock
-
-
-def _is_bound(family: int, where: tuple[object, ...]) -> bool:
-    """Return whether another process has bound the port without listening.
-
-    Lingering connections also make bind() fail, but are harmless. Only the kernel's connection
-    table tells the two cases apart.
-    """
-    for _ in range(2):  # the last connection may end between bind() and reading the table
-        with _socket(family) as probe:
-            try:
-                probe.bind(where)
-                return False
-            except OSError as error:
-                if error.errno != errno.EADDRINUSE:
-                    return False  # the real bind() will report it
-        if _has_connections(f":{where[1]:04X}"):
-            return False
-    return True
-
-
-def _has_connections(port: str) -> bool:
-    """Return whether the port has listening or connected sockets. Bound ones are not listed."""
-    for name in ("tcp", "tcp6"):
-        with suppress(FileNotFoundError), open(f"/proc/net/{name}") as connections:
-            if any(line.split()[1].endswith(port) for line in connections):
-                return True
-    return not os.path.exists("/proc/net/tcp")
 
 
 def ready(*sockets: socket.socket) -> None:

@@ -18,7 +18,7 @@ def address_of(path: str) -> Iterator[str]:
         return
     from dengine._system.backend import PORTABLE  # cannot be imported on Windows
 
-    if PORTABLE:
+    if PORTABLE or not os.path.isdir("/proc/self/fd"):
         from tempfile import TemporaryDirectory
 
         with TemporaryDirectory(dir="/tmp") as short:  # $TMPDIR is itself long on macOS

@@ -74,6 +74,11 @@ def run(name: str, ttl: float, endpoint: str, timeout: float, command: tuple[str
             f"{needs_linux('`dengine run`')}, because only Linux lets it kill all of "
             "a command's processes in time; use Client.lock in the program instead"
         )
+    if not os.path.exists("/proc/self/stat"):
+        raise ConfigError(
+            "`dengine run` needs /proc to find all of a command's processes; mount it, or use "
+            "Client.lock in the program instead"
+        )
     context = click.get_current_context()
     if shutil.which(command[0]) is None:
         exists = os.path.exists(command[0])

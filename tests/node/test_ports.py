@@ -71,14 +71,6 @@ def test_port_is_reserved_before_listening_and_refuses_connections() -> None:
         own.listen()
 
 
-def test_port_bound_by_another_program_is_in_use() -> None:
-    port, _ = ports.http_ports(settings())
-    with socket.socket() as other:
-        other.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        other.bind((LOOPBACK, port.number))
-        assert "already in use" in bind_error(port)
-
-
 def test_ipv6_wildcard_includes_ipv4(monkeypatch: pytest.MonkeyPatch) -> None:
     port, _ = ports.http_ports(settings("::"))
     with held(port) as (own,):
