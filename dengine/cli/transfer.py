@@ -36,6 +36,7 @@ def transfer(to: int | None, health: str, timeout: float) -> None:
 def leader(urls: list[str], timeout: float) -> str:
     """Return the URL of the leader's health port. Raise UnavailableError if none is found."""
     seen: list[str] = []
+    named = None  # the leader, according to a follower
     for url in urls:
         try:
             with open_response(f"{url}/health", min(timeout, PROBE_S)) as response:
@@ -44,9 +45,15 @@ def leader(urls: list[str], timeout: float) -> str:
                 leader_id = state.get("leader")
             if role == "leader":
                 return url
+            named = leader_id or named
             seen.append(f"{url}: {role}" + (f" of node {leader_id}" if leader_id else ""))
         except errors.Error as error:
             seen.append(str(error).partition(";")[0])
+    if named:
+        raise errors.UnavailableError(
+            f"this command needs the leader, node {named} ({', '.join(seen)}); run it on that "
+            "node's machine or in its container, or add its health port to --health"
+        )
     raise errors.UnavailableError(
         f"no leader found ({', '.join(seen)}); pass the health ports of all nodes with --health, "
         "or wait for an election"

@@ -87,6 +87,9 @@ def test_impossible_transfers_are_refused(tmp_path: Path, closed: str) -> None:
         response = request(cluster.nodes[follower].health, "POST", "/admin/transfer")
         assert (response.status, response.json["code"]) == (503, "not_transferred")
         assert f"request to node {leader}" in response.json["detail"]
+        follower = cluster.nodes[leader % 3 + 1]
+        code, output = transfer(cluster, "--health", f"127.0.0.1:{follower.health}")
+        assert (code, f"needs the leader, node {leader}" in output) == (3, True)
         for i in cluster.nodes:
             if i != leader:
                 cluster.kill(i)
