@@ -118,6 +118,9 @@ spec:
           readinessProbe:
             httpGet: {path: /ready, port: health, scheme: <<SCHEME>>}
             periodSeconds: 2
+            # DNS serves a pod's old address for 30 s. If pods were replaced faster, two new ones
+            # could not find each other when the third stops.
+            initialDelaySeconds: 15
           lifecycle:                # keep serving until the Service stops sending connections
             preStop: {exec: {command: [sleep, "5"]}}    # the built-in action needs Kubernetes 1.30
           resources:                # all keys and values are in memory
