@@ -41,6 +41,7 @@ from dengine._core.node.status import HIGHEST_VERSION, cluster_version
 from dengine._core.snapshot.file import SnapshotWriter, snapshot_name
 from dengine._model.names import SOCKET_FILE
 from dengine._node.downtime import Downtime, read_offsets, write_offsets
+from dengine._node.missing_files import MissingFiles
 from dengine._system import cgroups
 from dengine._system.backend import PORTABLE, needs_linux
 from dengine._system.dirlock import (
@@ -273,6 +274,7 @@ class Directory:
         self.path = self.files.path  # for messages
         self._name = printable(self.path)
         self._lock = Lock(self.files)
+        self.missing_files = MissingFiles(self.files)
         self._closing = False
         self._closer: threading.Thread | None = None  # a snapshot thread that called `close`
         self.serving = False  # until then, snapshots are written at full speed
@@ -336,8 +338,9 @@ class Directory:
         It is open for as long as the directory is locked, so that other processes wait for a node
         that is starting or stopping instead of starting another.
         """
-        listener = socket.socket(socket.AF_UNIX)
+        listener = None
         try:
+            listener = socket.socket(socket.AF_UNIX)
             self._remove_stale_socket()
             if not PORTABLE:
                 os.fchmod(listener.fileno(), FILE_MODE)  # the file gets this mode
@@ -356,7 +359,7 @@ class Directory:
         except OSError as error:
             self.socket_error = f"its file `{SOCKET_FILE}` cannot be created ({error.strerror})"
         finally:
-            if self.socket is None:
+            if self.socket is None and listener is not None:
                 listener.close()
 
     def has_socket(self) -> bool:
@@ -366,7 +369,7 @@ class Directory:
         except OSError:
             return False
 
-    def _close_socket(self, remove: bool) -> None:
+    def close_socket(self, remove: bool) -> None:
         listener, self.socket = self.socket, None
         if listener is not None:
             with listener, contextlib.suppress(OSError):
@@ -540,7 +543,7 @@ class Directory:
                     thread.join()
                 except BaseException as error:  # from a signal; keep the lock until it stops
                     interrupt = error
-        self._close_socket(remove=True)
+        self.close_socket(remove=True)
         owner, self.owner = self.owner, None
         if owner and (problem := chown_tree(self.files, owner)):
             log.warning("%s", problem)
@@ -556,7 +559,7 @@ class Directory:
         self._closing = True
         self.owner = None
         self._threads.clear()
-        self._close_socket(remove=False)
+        self.close_socket(remove=False)
         self._lock.release()
 
 

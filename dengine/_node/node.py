@@ -212,6 +212,7 @@ class Node:
 
     def _release(self) -> None:
         try:
+            self.directory.missing_files.check(self.driver)
             control.close(self.driver)
             self._update_downtime()
         finally:
@@ -263,6 +264,7 @@ class Node:
         if self._machines is not None and self._machines.needs_snapshot():
             control.request_snapshot(self.driver)
         self._warn_if_empty()
+        self.directory.missing_files.check_if_due(self.driver)
         self._update_downtime()
 
     def _update_downtime(self) -> None:

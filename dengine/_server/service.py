@@ -41,9 +41,10 @@ from dengine._system.dirlock import LockTimeout
 from dengine._system.stdio import has_terminal
 from dengine._system.systemd import Systemd
 from dengine.config import Config
-from dengine.errors import ConfigError, Error, LockedError, RemovedError
+from dengine.errors import ConfigError, Error, LockedError, RemovedError, StorageError
 
 if TYPE_CHECKING:
+    from dengine._core.calls.engine import EngineBase
     from dengine._machines.async_runner import AsyncRunner
     from dengine._node.transport import Listener
     from dengine._server.etcd.port import EtcdPort
@@ -250,17 +251,8 @@ class Service:
             set_client_timeouts(each, 0)
         listeners: list[Listener | asyncio.Server | SharedServer] = []
         try:
-            if self.node.directory.socket is None:
-                logger.warning(
-                    "other processes cannot attach to the data directory: %s",
-                    self.node.directory.socket_error,
-                )
-            else:
-                listeners.append(
-                    shared := SharedServer(
-                        self.node, engine, self.runner, options_of(self.config, False, None), http
-                    )
-                )
+            if shared := self.shared_server(engine, http):
+                listeners.append(shared)
                 await shared.listen()
             listeners.append(await listen(application, http, self.node.identity, backlog=BACKLOG))
             await health_port.listen(health)
@@ -313,6 +305,20 @@ class Service:
             self.stop_now,
             timeout_s=self.config.http.request_timeout_ms / 1000 + DRAIN_S,
         )
+
+    def shared_server(self, engine: "EngineBase", http: HttpServer) -> SharedServer | None:
+        """Return the server for the directory's socket, or warn that there can be none."""
+        directory = self.node.directory
+        why = directory.socket_error
+        if directory.socket is not None:
+            try:
+                options = options_of(self.config, False, None)
+                return SharedServer(self.node, engine, self.runner, options, http)
+            except StorageError as error:
+                why = str(error)
+                directory.close_socket(remove=True)
+        logger.warning("other processes cannot attach to the data directory: %s", why)
+        return None
 
     def announce_ports(self, application: socket.socket, health: socket.socket) -> None:
         host = self.config.http.host

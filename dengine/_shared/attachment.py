@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import threading
@@ -36,6 +37,7 @@ from dengine._system.dirlock import (
     make_dirs_durably,
     own_lock_error,
     printable,
+    unshareable,
     unusable,
 )
 from dengine._system.exit_hooks import after_exit_handlers
@@ -69,6 +71,7 @@ MIN_DELAY_S = 0.005
 MAX_DELAY_S = 1.0
 LOCKED_DELAY_S = 0.25  # between helpers while an unshared store has the directory open
 MAX_DEATHS = 3  # of helpers in a row, before their cause is reported
+NO_SOCKETS = errno.EPERM, errno.ENOSYS, errno.EAFNOSUPPORT, errno.EOPNOTSUPP  # in a sandbox
 T = TypeVar("T")
 
 
@@ -105,6 +108,8 @@ class Attachment(Pool):
         self.closed = closed  # the message of ClosedError, which the handle sets
         self.cluster = ""  # the ID of the store, once attached
         self.is_served = False  # it first attached to `dengine serve`, which others restart
+        self.inherited = b"", 0  # `process` and its applied index, at the fork of this process
+        self.has_lost_writes = False
         self.found: os.stat_result | None = None  # the directory, when this handle first saw it
         with suppress(OSError):  # the kernel lets a read-only mount connect to a socket
             self.read_only = bool(os.statvfs(directory).f_flag & os.ST_RDONLY)
@@ -161,6 +166,8 @@ class Attachment(Pool):
 
     def connect(self, timeout: float, opening: bool = False) -> Link:
         """Return a new connection. When `opening`, our own helper may take any time to start."""
+        if self.has_lost_writes:
+            raise self._lost_writes_error()
         wait = NodeWait(self, timeout, opening)
         hold()
         while True:
@@ -180,7 +187,7 @@ class Attachment(Pool):
                     wait.on_locked(error)
             except OSError as error:
                 pass_time_limit(error)
-                raise unusable(self.directory, error) from None
+                raise cannot_attach(self.directory, error) from None
             wait.check()
             wait.pause()
 
@@ -216,7 +223,7 @@ class Attachment(Pool):
             helper = launch(self.directory, waited_s)
         except OSError as cause:
             pass_time_limit(cause)
-            raise unusable(self.directory, cause) from None
+            raise cannot_attach(self.directory, cause) from None
         with helper:
             if not helper.claimed:
                 return False
@@ -260,6 +267,7 @@ class Attachment(Pool):
             )
         if self.cluster not in ("", node["cluster"]):
             raise self._replaced_error()
+        self._check_recovery(welcome.process, node.get("recovered"))
         options = Options(*node["options"])._replace(user=welcome.user)
         check_agreement(self.directory, self.wanted, options)
         table, *store = welcome.files
@@ -280,6 +288,26 @@ class Attachment(Pool):
         }
         for path in [*self.unchecked_sources]:
             self.check_source(path)
+
+    def _check_recovery(self, process: bytes, recovered: int | None) -> None:
+        """Refuse a helper's successor that has found less in the log than the helper applied."""
+        previous, memory = self.process, self.node
+        previous, applied = (previous, memory.applied) if previous else self.inherited
+        if (
+            recovered is not None
+            and recovered < applied
+            and process != previous
+            and not self.is_served
+        ):
+            self.has_lost_writes = True  # for good, since the log will grow again
+            raise self._lost_writes_error()
+
+    def _lost_writes_error(self) -> StorageError:
+        return StorageError(
+            f"{printable(self.directory)} has lost acknowledged writes while it was open, because "
+            "files were deleted or damaged (see node.log there); restore a backup, or open it "
+            "again to continue without them"
+        )
 
     def check_source(self, path: str) -> None:
         """Warn if this process has imported a machine, and the node has other code for it."""
@@ -352,6 +380,8 @@ class Attachment(Pool):
         self.idle = []
         self.sessions = []
         self.notices = []
+        if self.process:
+            self.inherited = self.process, self.node.applied
         self._begin()
         self._replace_node(NodeMemory())
 
@@ -436,6 +466,12 @@ def attachment_for(
     seconds = config.cluster.lock_timeout_ms / 1000 if lock_timeout is None else lock_timeout
     wanted = required(options, chosen)
     return Attachment(config.cluster.db_root_dir, options, wanted, seconds, cache_bytes, "")
+
+
+def cannot_attach(directory: str, error: OSError) -> StorageError:
+    if error.filename is None and error.errno in NO_SOCKETS:
+        return unshareable(directory, f"this process may not use Unix sockets ({error.strerror})")
+    return unusable(directory, error)
 
 
 def leave(directory: str, handle: bytes) -> None:

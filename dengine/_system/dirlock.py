@@ -218,7 +218,7 @@ def flock_holder(file: tuple[int, int], written: str) -> int:
 def probe_holder(fd: int, written: str) -> int:
     """Like `flock_holder` without /proc. Return -1 if the holder has not written its pid.
 
-    This takes the lock for an instant, so a node that starts just then finds it held.
+    This takes the lock for an instant, as a read-only open does, so a starting node waits.
     """
     try:
         fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -300,6 +300,14 @@ def unusable(path: str, error: OSError) -> StorageError:
         why = f"{error.strerror or error} ({at})"
         fix = "correct that, or use another path"
     return StorageError(f"{printable(path)} cannot be used as a data directory: {why}; {fix}")
+
+
+def unshareable(path: str, why: str) -> StorageError:
+    """Return the error for a system that lacks what a shared store needs, as sandboxes may."""
+    return StorageError(
+        f"{printable(path)} cannot be shared: {why}; correct that, use another directory on a "
+        "local disk, or use dengine.open, which needs neither sockets nor shared memory"
+    )
 
 
 def ancestors(path: str) -> list[str]:

@@ -204,6 +204,9 @@ class Store(LocalStore, BaseStore):
         self._ticker = ticker = Ticker(self, self._directory.downtime)
         return ticker.start()
 
+    def _check_files(self) -> float:
+        return self._directory.missing_files.check_if_due(self._driver)
+
     def close(self) -> None:
         """Sync pending writes and close the store. Idempotent."""
         check_fork(self)
@@ -226,6 +229,7 @@ class Store(LocalStore, BaseStore):
             self._ticker.end()
         if self._runner is not None:
             self._runner.close()
+        self._directory.missing_files.check(self._driver)
         control.close(self._driver)
         self._directory.downtime.update(self._driver)
         self._directory.close()

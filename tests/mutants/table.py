@@ -2465,4 +2465,9 @@ MUTANTS = {
         "Clients",
         ("tests/client/test_put_groups.py::test_put_of_a_lost_group_that_gets_no_slot_is_unknown",),
     ),
+    1603: Mutant(
+        "a restarted helper serves an older store",
+        "Shared stores",
+        ("tests/store/test_missing_files.py::test_restarted_helper_does_not_serve_an_older_store",),
+    ),
 }

@@ -258,6 +258,7 @@ cdef class LocalStore(WriteCalls):
     def _tick(self) -> bool:
         """Run a step for the ticker thread. Return False if that thread must exit."""
         self._step()
+        self._check_files()
         # No other thread runs between the check and the assignment, so a new lease is not missed.
         self._ticking = self._ticking and self.needs_ticks()
         return self._ticking
@@ -277,6 +278,10 @@ cdef class LocalStore(WriteCalls):
     def _start_ticker(self) -> bool:
         """Hook: start a thread that calls `_tick` every 100 ms, and return whether that worked."""
         return False
+
+    def _check_files(self) -> float:
+        """Hook: look for missing files if that is due. Return the seconds until it is due again."""
+        return 3600.0
 
     cdef int wait_for_space(self, uint64_t timeout_us) except -1:
         """Wait while space is being freed, so that a put right after a delete succeeds."""
@@ -459,6 +464,8 @@ cdef inline Call run_write(LocalStore store, uint8_t op, bytes command, uint64_t
         store.last = call
     if unlikely(not store._ticking and store.needs_ticks()):
         store._ensure_ticker()
+    if unlikely(store.driver.last_us >= store.files_due_us):
+        store.files_due_us = store.driver.last_us + <uint64_t>(store._check_files() * 1e6)
     if unlikely(call.outcome.status > CONFLICT):
         store.raise_failure(call)
     return call

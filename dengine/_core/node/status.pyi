@@ -56,3 +56,9 @@ def is_settled(driver: Driver) -> bool:
 
 def identity(driver: Driver) -> dict[str, int]:
     """Return what this node tells its peers of its directory, and whether it has ever served."""
+
+def restart_files(driver: Driver) -> list[list[str]]:
+    """Return lists of files, each of which is enough for a restart, the newest first."""
+
+def recovered_index(driver: Driver) -> int | None:
+    """Return the last index that a single node found on its disk, or None if it has peers."""

@@ -4,6 +4,7 @@ from libc.stdint cimport int64_t, uint64_t
 from dengine._core.base.histogram cimport Histogram, histogram_to_dict
 from dengine._core.base.interfaces cimport MEM_FIRST
 from dengine._core.disk.jobs cimport copy_acquire, load_acquire
+from dengine._core.disk.preallocation cimport Segment
 from dengine._core.node.cluster_version cimport describe_blocker
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
@@ -17,6 +18,9 @@ from dengine._core.snapshot.transfer cimport Offer, Source
 from dengine._core.store.clock cimport Clock
 from dengine._core.store.idempotency cimport BYTES_PER_RESULT
 from dengine._core.store.versions cimport MAX_VERSION
+
+from dengine._core.disk.preallocation import segment_name
+from dengine._core.snapshot.file import snapshot_name
 
 ROLES = ("follower", "precandidate", "candidate", "leader")
 HIGHEST_VERSION = MAX_VERSION
@@ -249,6 +253,31 @@ def peer_with_log(Driver driver not None) -> int:
         if core.contacts[i].up and core.contacts[i].last:
             return core.members.id[i]
     return 0
+
+
+def restart_files(Driver driver not None) -> list:
+    """Return lists of files, each of which is enough for a restart, the newest first."""
+    cdef Core core = driver.core
+    cdef const Segment *s
+    cdef list choices = [], names
+    cdef int i
+    for index in [*core.checkpoint.indexes, 0]:
+        if choices and core.log.first() > index + 1:
+            break
+        names = ["meta", f"snapshot/{snapshot_name(index)}"] if index else ["meta"]
+        i = 0
+        while i < core.log.segments.count - core.prealloc.renaming:     # other threads may run
+            s = core.log.segments.live[i]
+            if s.count and s.first + s.count - 1 > index:
+                names.append(f"log/{segment_name(s.epoch)}")
+            i += 1
+        choices.append(names)
+    return choices
+
+
+def recovered_index(Driver driver not None):
+    """Return the last index that a single node found on its disk, or None if it has peers."""
+    return driver.core.checkpoint.replayed if driver.core.single_node else None
 
 
 def snapshot_transfers(Driver driver not None) -> list:

@@ -14,5 +14,9 @@ class NodeMemory:
     @property
     def is_mapped(self) -> bool: ...
     @property
+    def applied(self) -> int:
+        """The node's applied index, also after its process has ended."""
+
+    @property
     def revision(self) -> int | None:
         """The node's revision, or None if it has to be asked."""

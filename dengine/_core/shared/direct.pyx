@@ -107,6 +107,10 @@ cdef class NodeMemory:
         return self.memory != NULL
 
     @property
+    def applied(self):
+        return 0 if self.table == NULL else load_acquire(&self.table.applied)
+
+    @property
     def revision(self):
         if not self.same_layout or begin_read(&self.table.sequence) & 1:
             return None

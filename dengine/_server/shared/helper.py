@@ -38,7 +38,7 @@ from dengine._shared.launch import PID, REPORT, helper_user, is_reserved
 from dengine._shared.options import Options
 from dengine._system import logs
 from dengine._system.backend import PORTABLE
-from dengine._system.dirlock import printable
+from dengine._system.dirlock import printable, unshareable
 from dengine._system.files import Files
 from dengine._system.fork import close_other_descriptors
 from dengine._system.limits import inherited_limits
@@ -128,11 +128,7 @@ class Helper:
     async def start(self, stack: ExitStack) -> None:
         node, config = self.node, self.config
         if node.directory.socket is None:
-            raise StorageError(
-                f"{printable(self.files.path)} cannot be shared: "
-                f"{node.directory.socket_error}; correct that, or use another "
-                "directory on a local disk"
-            )
+            raise unshareable(self.files.path, node.directory.socket_error)
         await node.start()
         if node.failed.done():  # replaying its log failed
             node.failed.result()
@@ -227,8 +223,8 @@ def open_log(files: Files) -> None:
 
 
 def rotate_log(files: Files) -> None:
-    """Begin a new log if this one is full, unless another helper has just done so."""
-    if (own := os.fstat(2)).st_size <= LOG_BYTES:
+    """Begin a new log if this one is full or deleted, unless another helper has just done so."""
+    if (own := os.fstat(2)).st_size <= LOG_BYTES and own.st_nlink:
         return
     with suppress(OSError):
         if any(files.is_foreign(name, OWN_LOG) for name in (LOG_FILE, f"{LOG_FILE}.1")):
@@ -279,8 +275,20 @@ def drop_root(files: Files, options: Options) -> None:
         try:
             become(*owner)
         except OSError:  # a container may forbid it; a new store then belongs to root
-            if files.stat("meta"):
-                raise
+            if files.stat("meta") and owner_of_new_files(files) != owner[0]:
+                sys.exit(
+                    f"the store belongs to user {owner[0]}, and this process may not become that "
+                    "user; run it as that user, or use dengine.open"
+                )
+
+
+def owner_of_new_files(files: Files) -> int | None:
+    """Some mounts show a fixed owner for all files, whoever creates them."""
+    from tempfile import NamedTemporaryFile
+
+    with suppress(OSError), NamedTemporaryFile(dir=files.current_path()) as file:
+        return os.stat(file.name).st_uid
+    return None
 
 
 def become(uid: int, gid: int) -> None:

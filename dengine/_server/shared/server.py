@@ -18,7 +18,7 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls.engine import EngineBase
-from dengine._core.node.status import cluster_version
+from dengine._core.node.status import cluster_version, recovered_index
 from dengine._core.shared.server import Connection
 from dengine._core.shared.table import NodeTable
 from dengine._node.datadir import SOCKET_BACKLOG
@@ -26,6 +26,7 @@ from dengine._server.shared.calls import Calls, Handle, ServerState
 from dengine._server.shared.memory import read_only_copy
 from dengine._shared.handshake import GREETING, MAGIC, PROTOCOL, WELCOME, layout
 from dengine._system.backend import peer_user
+from dengine._system.dirlock import unshareable
 from dengine.version import VERSION
 
 if TYPE_CHECKING:
@@ -62,7 +63,11 @@ class SharedServer(ServerState):
         self.http = http
         self.closed = False
         self._next_warning = 0.0
-        self._table = NodeTable(node.driver)
+        try:
+            self._table = NodeTable(node.driver)
+        except OSError as error:
+            why = f"its node cannot create shared memory ({error.strerror})"
+            raise unshareable(node.directory.path, why) from None
         self._listener: asyncio.Server | None = None
         self._process = os.urandom(16)
         self._description = {
@@ -71,6 +76,7 @@ class SharedServer(ServerState):
             "options": options,
             "served": on_last_close is None,
             "pins_with_reads": True,
+            "recovered": recovered_index(node.driver),
             "layout": layout(),
             "sources": {} if runner is None else runner.versions.sources,
         }
