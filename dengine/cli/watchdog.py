@@ -41,6 +41,7 @@ FORWARDED = (
 )
 DEATH_SIGNAL = 1  # PR_SET_PDEATHSIG
 SUBREAPER = 36  # PR_SET_CHILD_SUBREAPER
+MARK = f"_DENGINE_RUN_{os.urandom(8).hex()}"  # an environment variable
 libc = ctypes.CDLL(None)
 
 
@@ -50,8 +51,18 @@ def now() -> float:
 
 
 def adopt() -> None:
-    """Become a subreaper, so that orphaned descendants are reparented to this process."""
-    libc.prctl(SUBREAPER, 1, 0, 0, 0)
+    """Become a subreaper, so that orphaned descendants are reparented to this process.
+
+    Where that is impossible, as under older versions of gVisor, they inherit MARK instead.
+    """
+    if libc.prctl(SUBREAPER, 1, 0, 0, 0):
+        os.environ[MARK] = "1"
+
+
+def is_marked(pid: int) -> bool:
+    with suppress(OSError), open(f"/proc/{pid}/environ", "rb") as file:
+        return MARK.encode() in file.read()
+    return False
 
 
 def descendants() -> list[int]:
@@ -66,7 +77,8 @@ def descendants() -> list[int]:
             with suppress(OSError), open(f"/proc/{pid}/stat", "rb") as file:
                 state, parent, *_, threads = file.read().rpartition(b") ")[2].split()[:18]
                 if state not in b"ZX" or int(threads) > 1:  # the state is the main thread's
-                    parents[pid] = int(parent)
+                    is_ours = MARK in os.environ and pid != os.getpid() and is_marked(pid)
+                    parents[pid] = os.getpid() if is_ours else int(parent)
     found = [os.getpid()]
     for pid in found:
         found += [child for child, parent in parents.items() if parent == pid]

@@ -245,8 +245,10 @@ def test_watchdog_mutant_is_detected(mutant: str, tmp_path: Path) -> None:
         check_watchdog(WATCHDOG.replace(old, new), tmp_path)
 
 
-def test_watchdog_kills_all_processes_when_its_channel_closes(tmp_path: Path) -> None:
-    with watched(WATCHDOG, tmp_path, 100) as (pids, channel):
+@pytest.mark.parametrize("option", ["36", "-1"], ids=["subreaper", "none"])
+def test_watchdog_kills_all_processes_when_its_channel_closes(tmp_path: Path, option: str) -> None:
+    source = WATCHDOG.replace("SUBREAPER = 36", f"SUBREAPER = {option}")
+    with watched(source, tmp_path, 100) as (pids, channel):
         channel.close()
         eventually("both processes exit", lambda: not any(map(is_running, pids)), SOON_S)
 
