@@ -158,6 +158,10 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     requirements.tier = tier_of(item)
     for mark in item.iter_markers("needs"):
         requirements.require(*mark.args)
+    for mark in item.iter_markers("feature"):
+        is_present, reason = mark.args
+        if not is_present():
+            pytest.skip(reason)
     for mark in item.iter_markers("released"):
         if not versions.is_built(*mark.args):
             pytest.skip(f"release {mark.args[0]} is not built: make released")

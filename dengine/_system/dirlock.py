@@ -103,11 +103,11 @@ class Lock:
             return error
         written = os.pread(fd, 32, 0).decode(errors="replace").strip() or "unknown"
         pid = locker(self._file, written)
-        if pid == os.getppid():
+        if pid == os.getppid() or (pid is None and written == str(os.getppid())):
             return LockedError(
-                f"{name} is open in the parent of this process (pid {pid}); open it in only one of "
-                "them, or with shared=True in both (a server with auto-reload runs the program "
-                "twice)"
+                f"{name} is open in the parent of this process (pid {os.getppid()}); open it in "
+                "only one of them, or with shared=True in both (a server with auto-reload "
+                "runs the program twice)"
             )
         if pid == 0 or (pid is None and written == str(own)):
             return LockedError(

@@ -28,6 +28,7 @@ from tests.core.histories import COMMAND
 from tests.core.small_logs import of_format
 from tests.sim.bench_log import LogBench
 from tests.support.cluster import ROOT, Cluster
+from tests.support.features import needs_boot_id
 from tests.support.processes import WAIT_S, child, finish
 
 PAGE = 4096
@@ -164,6 +165,7 @@ def meta_slot(directory: Path) -> None:
     change(directory / "meta", 20, b"\xff")
 
 
+@needs_boot_id
 def test_revision_jump_is_not_damage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A single MemFirst node is killed and then restarted with a different boot ID."""
     unfinished = shutil.ignore_patterns("*.new")  # the allocator may rename one during the copy

@@ -9,6 +9,7 @@ from dengine.errors import StorageError
 from tests.core.histories import DISK_FIRST, MEM_FIRST
 from tests.core.small_logs import KB, MB, add, opened, write_all
 from tests.sim.bench_log import LogBench, discard, found
+from tests.support.features import needs_file_leases
 
 STRATEGIES = pytest.mark.parametrize("strategy", [DISK_FIRST, MEM_FIRST])
 SEEDS = range(20)  # an unsynced file name survives a power failure at random
@@ -185,6 +186,7 @@ def large(tmp_path):
     return path
 
 
+@needs_file_leases
 def test_large_file_is_freed_in_steps(large):
     fd = os.open(large, os.O_PATH)  # does not count as a reader
     assert discard(bytes(large)) == 0

@@ -14,15 +14,15 @@ import shlex
 import socket
 import subprocess
 import sys
-import threading
 import tomllib
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
 
+from dengine._system.readiness import is_readable
 from dengine.config import load, loads
 from dengine.deploy import program, templates
 from dengine.errors import ConfigError
@@ -94,19 +94,11 @@ def test_init_prompts_in_a_terminal(tmp_path: Path) -> None:
     os.close(terminal)
     os.write(controller, b"kubernetes\n4\n5\nmemfirst\n")
     output = b""
-
-    def read() -> None:
-        nonlocal output
-        try:
-            while more := os.read(controller, 4096):
-                output += more
-        except OSError:  # the terminal was closed
-            pass
-
-    reader = threading.Thread(target=read)
-    reader.start()
+    with suppress(OSError):  # Linux reports that the terminal was closed, but gVisor does not
+        while (is_running := process.poll() is None) or is_readable(controller):
+            if is_readable(controller, 0.05 * is_running):
+                output += os.read(controller, 4096)
     assert process.wait(WAIT_S) == 0, output
-    reader.join()
     os.close(controller)
     assert b"'4' is not one of" in output
     text = (tmp_path / "kubernetes.yaml").read_text()

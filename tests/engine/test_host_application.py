@@ -20,6 +20,7 @@ from dengine._system.dirlock import Lock
 from dengine.errors import ClosedError, RequestError
 from tests.support.cluster import Cluster, free_ports
 from tests.support.engines import run, three
+from tests.support.features import needs_unsent_limit
 
 
 def test_all_tasks_are_cancelled_while_the_engine_closes(tmp_path: Path) -> None:
@@ -165,6 +166,7 @@ def test_python_without_memfd_create(tmp_path: Path, monkeypatch: pytest.MonkeyP
         table.close()
 
 
+@needs_unsent_limit
 def test_python_built_with_old_kernel_headers(monkeypatch: pytest.MonkeyPatch) -> None:
     """Conda's Python lacks the constants for some socket options that Linux has long supported."""
     monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)

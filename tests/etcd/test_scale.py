@@ -33,6 +33,7 @@ from tests.etcd.clients.gateways import Gateways
 from tests.etcd.harness import WITHIN_S, Stream, b64, call, locks_of
 from tests.support.cluster import eventually, request, shipped_with
 from tests.support.engines import run
+from tests.support.features import needs_inherited_keep_alive
 
 
 class Port:
@@ -445,6 +446,7 @@ def test_only_serializable_reads_skip_the_check_for_revoked_tokens(
     assert asyncio.run(gateways.is_serializable(received)) == expected
 
 
+@needs_inherited_keep_alive
 def test_accepted_connections_have_tcp_keep_alive() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         set_client_timeouts(server, 60_000)

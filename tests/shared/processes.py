@@ -35,7 +35,10 @@ def kill(pid, reap=False):
     """Send SIGKILL, and wait until the process has exited. `reap` frees its memory at once."""
     syscall = ctypes.CDLL(None).syscall
     fd = syscall(PIDFD_OPEN, pid, 0)  # conda's Python has no os.pidfd_open
-    assert fd >= 0, f"there is no process {pid}"
+    if fd < 0:  # gVisor lacks it too
+        os.kill(pid, signal.SIGKILL)
+        eventually("the process exits", lambda: has_exited(pid), WAIT_S)
+        return
     try:
         os.kill(pid, signal.SIGKILL)
         if reap:
@@ -43,6 +46,13 @@ def kill(pid, reap=False):
         assert select.select([fd], [], [], WAIT_S)[0]
     finally:
         os.close(fd)
+
+
+def has_exited(pid):
+    try:
+        return state_of(pid) in "ZX" and len(os.listdir(f"/proc/{pid}/task")) <= 1
+    except OSError:
+        return True
 
 
 def state_of(pid):

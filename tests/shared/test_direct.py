@@ -21,11 +21,13 @@ from dengine.errors import ArgumentError, ClosedError, TooLargeError, Unavailabl
 from tests.shared.processes import WAIT_S, engine_on, kill, node_pid, paused
 from tests.support.cluster import SLOWDOWN, Cluster, free_ports
 from tests.support.engines import run, until
+from tests.support.features import needs_direct_reads
 from tests.support.processes import child, finish
 
 MISS_S = 0.01  # the timeout of a read that a paused node cannot serve
 
 
+@needs_direct_reads
 def test_reads_need_no_response(path):
     async def main():
         async with dengine.connect_async(path) as db:
@@ -56,6 +58,7 @@ def test_reads_need_no_response(path):
 
 
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.long)])
+@needs_direct_reads
 def test_results_equal_those_of_an_unshared_store(path, tmp_path, seed):
     def key():
         return rng.choice(stems) + bytes(rng.choices(b"\0a\xff", k=rng.randrange(7)))
@@ -111,6 +114,7 @@ def test_bad_arguments_are_refused(path):
             db.keys("b", consistency="quick")
 
 
+@needs_direct_reads
 def test_get_without_a_request_ignores_its_timeout(path):
     """Release 0.5 did so for a cached key, as when a caller's deadline has just passed."""
 
@@ -124,6 +128,7 @@ def test_get_without_a_request_ignores_its_timeout(path):
         run(main())
 
 
+@needs_direct_reads
 def test_every_kind_of_put_is_seen(path):
     def batch():
         with writer.batch() as changes:
@@ -278,6 +283,7 @@ def test_another_layout_uses_the_socket(path, monkeypatch):
 
 
 @pytest.mark.parametrize("lost", [False, True])
+@needs_direct_reads
 def test_transact_sees_one_revision_without_a_pin(path, lost):
     def read(t):
         first, runs[:] = t["a"], [*runs, 1]
@@ -351,6 +357,7 @@ def test_finalizer_closes_the_handle_during_a_read(path):
     assert subprocess.check_output(command, timeout=WAIT_S * SLOWDOWN) == b"." * 20
 
 
+@needs_direct_reads
 def test_cache_bytes_has_no_effect(path):
     with dengine.open(path, shared=True, cache_bytes=0) as store:
         store["k"] = "v"

@@ -32,6 +32,7 @@ from tests.shared.processes import (
     paused,
 )
 from tests.support.engines import run, until
+from tests.support.features import needs_boot_id
 from tests.support.processes import child, finish, in_fork
 
 MIB = 1 << 20
@@ -261,6 +262,7 @@ def test_close_fails_pending_calls(path):
 
 
 # --------------------------------------------------------------------- across a kill of the node
+@needs_boot_id  # or a kill makes the revision jump
 def test_range_and_transaction_keep_their_revision(store, path):
     def move(t):
         first = t["000"]

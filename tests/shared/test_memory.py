@@ -21,6 +21,7 @@ from dengine._shared.handshake import greet
 from dengine.errors import NoMemoryError
 from tests.shared.processes import WAIT_S, kill, memory_mib, node_pid, paused
 from tests.support.cluster import Cluster, eventually
+from tests.support.features import needs_direct_reads
 from tests.support.processes import child, finish, in_fork
 from tests.support.requirements import needs_root
 
@@ -49,6 +50,7 @@ def opened(path, **options):
     return dengine.open(path, shared=True, strategy="MemFirst", **options)
 
 
+@needs_direct_reads
 def test_reader_cannot_change_or_shrink_it(path):
     with opened(path) as db, files_of(path) as files:
         db.update(DATA)

@@ -17,6 +17,7 @@ from tests.shared.processes import WAIT_S, helpers, kill, node_pid, paused
 from tests.shared.wire import Wire, call
 from tests.support.cluster import eventually
 from tests.support.engines import run
+from tests.support.features import needs_direct_reads
 from tests.support.processes import child, finish, in_fork
 
 ROWS = [(b"k/%04d" % i, b"old %04d" % i) for i in range(4500)]
@@ -50,6 +51,7 @@ def published_tree(wire, id):
     return tree
 
 
+@needs_direct_reads
 def test_any_range_needs_only_its_first_page_from_the_node(store, path):
     rng = random.Random(0)
     rows = dict(ROWS) | {key: rng.randbytes(200_000) for key, _ in rng.sample(ROWS, 8)}
@@ -72,6 +74,7 @@ def test_any_range_needs_only_its_first_page_from_the_node(store, path):
             )
 
 
+@needs_direct_reads
 def test_writes_change_nothing(store, path):
     rest = begin_scan(store)
     replace_everything(store)
@@ -134,6 +137,7 @@ def test_closed_handle_reads_no_further_page(store, path):
         list(rest)
 
 
+@needs_direct_reads
 def test_only_a_pin_that_the_node_holds_is_read(store, path):
     def read(tree):
         return store._direct_page(tree, ALL, Part.PAIRS, 2, 1000)
@@ -156,6 +160,7 @@ def test_more_scans_than_the_table_has_slots(store):
         assert [*rest] == ROWS[BEGUN:]
 
 
+@needs_direct_reads
 def test_other_tasks_run_between_pages(store, path):
     def count_turns():
         turns.append(asyncio.get_running_loop().call_soon(count_turns))

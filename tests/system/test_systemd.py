@@ -78,12 +78,11 @@ def test_notifications_are_retried_when_the_socket_is_full(
 
     async def main() -> None:
         notifier = Systemd({"NOTIFY_SOCKET": manager.name}, asyncio.get_running_loop())
-        with (
-            suppress(BlockingIOError),
-            socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as other,
-        ):
-            while True:  # until its queue is full
-                other.sendto(b"X=1", manager.name.replace("@", "\0"))
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as other:
+            for lines in (100, 0):  # Linux counts the messages in its queue, and gVisor the bytes
+                with suppress(BlockingIOError):
+                    while True:
+                        other.sendto(b"X=1\n" * lines + b"X=1", manager.name.replace("@", "\0"))
         notifier.set_status("candidate")
         notifier.notify_ready()
         notifier.set_status("leader")

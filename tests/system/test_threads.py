@@ -3,6 +3,7 @@
 import pytest
 
 from dengine._system.backend import PORTABLE
+from tests.support.features import needs_data_limit
 from tests.support.processes import child, finish
 
 pytestmark = pytest.mark.skipif(PORTABLE, reason="needs Linux")
@@ -27,7 +28,10 @@ except RuntimeError as error:
 
 
 @pytest.mark.parametrize("start", ["start_thread(second)", "pool.submit(int)"])
-@pytest.mark.parametrize(("usage", "limit"), [("VmSize", "RLIMIT_AS"), ("VmData", "RLIMIT_DATA")])
+@pytest.mark.parametrize(
+    ("usage", "limit"),
+    [("VmSize", "RLIMIT_AS"), pytest.param("VmData", "RLIMIT_DATA", marks=needs_data_limit)],
+)
 def test_thread_without_memory_for_its_first_frame_is_refused(usage, limit, start):
     program = PROGRAM % ("", usage, limit, start)
     assert finish(child(program)) == (0, "can't start new thread: out of memory\n", "")
@@ -40,6 +44,7 @@ def test_pool_keeps_working_with_the_thread_that_it_has():
 
 
 @pytest.mark.parametrize("call", ["store.mirror('a')", "store.lock('a').__enter__()"])
+@needs_data_limit
 def test_call_that_needs_a_thread_fails_instead_of_hanging(tmp_path, call):
     setup = f"""
 import dengine._recipes.locks, dengine._recipes.mirrors

@@ -15,6 +15,7 @@ from dengine._core.node import downtime
 from dengine._node import datadir
 from tests.cli import invoke
 from tests.support.cluster import ROOT, Cluster, eventually, request
+from tests.support.features import needs_boot_id
 
 HOUR_S = 3600
 
@@ -102,6 +103,7 @@ def test_it_is_the_default_unless_a_configuration_created_the_store(tmp_path, wa
     assert remaining(node.data) == (9 if create else 10)
 
 
+@needs_boot_id
 def test_setting_the_clock_is_no_downtime(tmp_path, wait, reboot):
     with dengine.open(tmp_path) as store:
         store.put("k", "v", ttl=10 * HOUR_S)
