@@ -62,6 +62,7 @@ class OutcomeSpec(NamedTuple):
     python_advice: str = ""  # replaces `advice` in Python exceptions
     client_error: type[Error] | None = None  # replaces `error` in the clients
     headers: str = ""  # extra response headers, each ending in CRLF
+    cause: str = ""  # `cause` in the body, if clients must tell it from another row with its code
 
     @property
     def is_transient(self) -> bool:
@@ -85,6 +86,7 @@ def sentence(text: str) -> str:
 
 
 DEADLINE_PASSED = "its Dengine-Deadline has passed"  # a cause of PROPOSED_NOTHING
+DEADLINE_CAUSE = "deadline_passed"  # its name in the body
 
 # Keyed by the names of the core's `Problem` (dengine/_core/http/response.pxd). Rows that are only
 # reached through a Status need no Problem. If rows share a code, clients default to the first.
@@ -136,12 +138,12 @@ OUTCOMES: dict[str, OutcomeSpec] = {
         "outcome_unknown",
         "the write was proposed but not confirmed before its deadline",
         "retry with the same Idempotency-Key within 16 s of the first attempt; if it had none,"
-        " read the key first",
+        " repeat it only if applying it twice is harmless",
         error=OutcomeUnknownError,
         data=Data.UNKNOWN,
         action=Action.RETRY,
         status="UNKNOWN",
-        python_advice="read the key before retrying",
+        python_advice="repeat it only if applying it twice is harmless, as with if_revision",
     ),
     "NO_LEADER": OutcomeSpec(
         503,
@@ -214,6 +216,7 @@ OUTCOMES: dict[str, OutcomeSpec] = {
         wait_s=1,
         status="NO_MEMORY",
         client_error=OverloadedError,
+        cause="no_memory",
     ),
     "NO_LEASE": OutcomeSpec(
         409,
@@ -457,6 +460,7 @@ OUTCOMES: dict[str, OutcomeSpec] = {
         "not_found",
         "unknown path on the health port",
         "use /primary, /replica, /health, /ready or /metrics; keys are served on http.port",
+        cause="health_port",
     ),
     "METHOD_KV": OutcomeSpec(
         405,

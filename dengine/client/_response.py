@@ -13,7 +13,14 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from dengine import errors
-from dengine._model.outcomes import OUTCOMES, Action, OutcomeSpec, sentence
+from dengine._model.outcomes import (
+    DEADLINE_CAUSE,
+    DEADLINE_PASSED,
+    OUTCOMES,
+    Action,
+    OutcomeSpec,
+    sentence,
+)
 from dengine.client._connection import Response
 
 ERRORS = [row for row in OUTCOMES.values() if row.error is not None]
@@ -21,7 +28,7 @@ ERRORS = [row for row in OUTCOMES.values() if row.error is not None]
 BY_STATUS = {row.http: row for row in reversed(ERRORS) if row.http < 500} | {
     429: OUTCOMES["TOO_BUSY"]
 }
-# Nodes send the code not_found on both ports, so only this text identifies the health port.
+# Nodes before 0.9 send no cause, so only this text identifies their health port.
 HEALTH = "/primary"
 NOT_FROM_NODE = "NOT_FROM_NODE"  # Error.outcome for a proxy's response; see Request.explain
 HTTP_PORT = "nothing was changed; use its HTTP port (http.port in its configuration)"
@@ -50,10 +57,13 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
     code = str(problem.get("code", ""))
     if code == "no_json":  # from a state machine; every node would agree
         return ErrorResponse(OUTCOMES["REFUSED"], detail, lambda: errors.RequestError(detail), code)
-    known = row_of(code, detail)
+    cause = str(problem.get("cause", ""))
+    known = row_of(code, detail, cause)
     row = known or by_status(response.status)
     reason = "" if known is None else what_happened(known, detail)
-    if code == "not_found" and HEALTH in detail:
+    if cause == DEADLINE_CAUSE:  # in this client's words, by which it finds the cause again
+        reason = DEADLINE_PASSED
+    if known is OUTCOMES["NO_CHECK"] or (code == "not_found" and HEALTH in detail):
         detail = f"{url} is the health port of a node: {HTTP_PORT}"
     elif known is OUTCOMES["TOO_MUCH_AT_ONCE"] and not detail.startswith(sentence(row.what)):
         reason = detail  # another limit, such as that of a key, which the row does not describe
@@ -74,12 +84,13 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
     return ErrorResponse(row, reason or detail, error, code)
 
 
-def row_of(code: str, detail: str) -> OutcomeSpec | None:
+def row_of(code: str, detail: str, cause: str = "") -> OutcomeSpec | None:
     """Return the row for a problem code.
 
-    Nodes send no name for a row, so the text of the detail selects among rows that share a code.
+    The cause selects among rows that share a code. Without one, the text of the detail does.
     """
     rows = [row for row in ERRORS if row.code == code]
+    rows = [row for row in rows if cause and row.cause == cause] or rows
     return max(rows, key=lambda row: detail.startswith(f"{sentence(row.what)}."), default=None)
 
 

@@ -74,6 +74,17 @@ def test_write_that_is_known_to_have_failed_gets_one_new_deadline(peer, kind, cl
     assert len(set(peer.keys)) == 1
 
 
+def test_cause_is_recognized_whatever_the_wording(peer):
+    def reworded(handler):
+        handler.problem(503, "not_proposed", cause="deadline_passed")
+        return True
+
+    carried = script(peer, reworded)
+    with Client(peer.url, 20) as client:
+        client.put("k", "v")
+    assert carried == ["1", "2"]
+
+
 def test_deadline_is_reused_until_either_clock_has_passed_its_age(peer, client_clock, monkeypatch):
     carried = script(peer)
     with Client(peer.url) as client:
@@ -270,6 +281,10 @@ def test_node_refuses_a_late_write(port, method, path):
 
     request(port, "DELETE", "/kv/late")
     assert (send(1).status, send(1).json["code"]) == (503, "not_proposed")
+    assert send(1).json["cause"] == "deadline_passed"
+    assert (
+        send(1).json["detail"].startswith("Its Dengine-Deadline has passed. Nothing was changed.")
+    )
     assert {send(invalid).status for invalid in (0, -1, "soon", "", 10**30)} == {400}
     assert request(port, "GET", "/kv/late").status == 404
     assert send(offered_ms(port)).status == 200

@@ -117,11 +117,11 @@ cdef int put_outcome(Out *out, Shape shape, uint8_t op, int status, uint64_t rev
 # `revision` is the key's for CONFLICTED, the store's for NO_KEY, and otherwise 0.
 cdef int put_problem(Out *out, Shape shape, int problem, uint64_t revision) except -1
 # Write a problem with a custom detail, given without its final period.
-cdef int put_detailed(Out *out, Shape shape, int problem, str detail) except -1
+cdef int put_detailed(Out *out, Shape shape, int problem, str detail, str cause=*) except -1
 # Write a problem in another protocol's format: translate(status, detail) -> (status, JSON body).
 cdef int put_translated(Out *out, Shape shape, int problem, str detail, object translate) except -1
 # Write the problem for `status`, with the node's explanation `what`. Return the Problem.
-cdef int put_explained(Out *out, Shape shape, int status, str what) except -1
+cdef int put_explained(Out *out, Shape shape, int status, str what, str cause=*) except -1
 # Write a 304 for a read whose If-None-Match matches this revision and representation.
 cdef int put_not_modified(Out *out, Shape shape, const Item *item, uint64_t revision) except -1
 # Write a list item as a JSON object: key, revision and, if `with_value` is set, the value.

@@ -221,12 +221,15 @@ cdef int put_problem(Out *out, Shape shape, int problem, uint64_t revision) exce
     return 0 if shape.head_only else put(out, body, len(body))
 
 
-cdef int put_detailed(Out *out, Shape shape, int problem, str detail) except -1:
+cdef int put_detailed(Out *out, Shape shape, int problem, str detail, str cause="") except -1:
     cdef bytes line, headers, body
     line, headers, _ = PROBLEM_BYTES[problem]
     status, code = ROWS[problem][:2]
-    body = encode({"type": f"urn:dengine:problem:{code}", "title": REASONS[status],
-                   "status": status, "detail": f"{detail}.", "code": code})
+    fields = {"type": f"urn:dengine:problem:{code}", "title": REASONS[status], "status": status,
+              "detail": f"{detail}.", "code": code}
+    if cause := cause or ROWS[problem].cause:
+        fields["cause"] = cause
+    body = encode(fields)
     put_head(out, line, shape)
     put(out, headers, len(headers))
     put_length(out, b"Content-Type: application/problem+json", len(body))
@@ -244,9 +247,9 @@ cdef int put_translated(Out *out, Shape shape, int problem, str detail, object t
     return 0 if shape.head_only else put(out, body, len(body))
 
 
-cdef int put_explained(Out *out, Shape shape, int status, str what) except -1:
+cdef int put_explained(Out *out, Shape shape, int status, str what, str cause="") except -1:
     cdef int problem = PROBLEM_OF[status]
-    put_detailed(out, shape, problem, ROWS[problem].detail(what))
+    put_detailed(out, shape, problem, ROWS[problem].detail(what), cause)
     return problem
 
 
@@ -458,6 +461,8 @@ cdef int build_tables() except -1:
         detail = row.detail().replace('"', '\\"')
         body = (f'{{"type":"urn:dengine:problem:{row.code}","title":"{reason}","status":{row.http},'
                 f'"detail":"{detail}.","code":"{row.code}"')
+        if row.cause:
+            body += f',"cause":"{row.cause}"'
         headers = "Cache-Control: no-store\r\n" + row.headers + (
             f"Retry-After: {row.wait_s}\r\n" if row.wait_s else "")
         PROBLEM_BYTES[i] = STATUS_LINES[row.http], headers.encode(), body.encode()

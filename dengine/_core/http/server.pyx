@@ -39,7 +39,7 @@ from dengine._core.store.command cimport DELETE, GET, KEYED, PUT, TXN
 from dengine._core.http.access import UNRESTRICTED
 from dengine._core.http.response import head_of, title
 from dengine._core.http.tasks import Tasks
-from dengine._model.outcomes import DEADLINE_PASSED, LIMIT_CODES, OUTCOMES
+from dengine._model.outcomes import DEADLINE_CAUSE, DEADLINE_PASSED, LIMIT_CODES, OUTCOMES
 from dengine._system.backend import PORTABLE
 
 cdef extern from "<sys/ioctl.h>" nogil:
@@ -290,13 +290,13 @@ cdef uint64_t expires_ms(Slot slot) noexcept:
 
 
 cdef int refuse_expired(Connection connection, Slot slot) except -1:
-    """Clients recognize the detail, and get a new deadline if that is safe."""
+    """Clients recognize the cause, and get a new deadline if that is safe."""
     cdef Out *out = &connection.server.out
     cdef size_t before = out.size
     if slot.writer is not None:
         abandon(slot)
     return connection.complete(
-        slot, put_explained(out, slot.shape, NOT_PROPOSED, DEADLINE_PASSED), before)
+        slot, put_explained(out, slot.shape, NOT_PROPOSED, DEADLINE_PASSED, DEADLINE_CAUSE), before)
 
 
 cdef int abandon(Slot slot) except -1:

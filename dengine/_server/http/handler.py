@@ -153,7 +153,7 @@ def as_json(value: object, status: int = 200) -> Response:
 
 
 def problem_response(
-    why: str, code: str, status: int, headers: Mapping[str, str] | None = None
+    why: str, code: str, status: int, headers: Mapping[str, str] | None = None, cause: str = ""
 ) -> Response:
     """Return a problem response (RFC 9457) that is not in the outcome table."""
     body = {
@@ -163,6 +163,8 @@ def problem_response(
         "code": code,
         "detail": why,
     }
+    if cause:
+        body["cause"] = cause
     return Response(
         msgspec.json.encode(body), "application/problem+json", status, code, headers or {}
     )
@@ -178,7 +180,11 @@ def error_response(error: Error, code: str) -> Response:
     row = row or OUTCOMES["HAS_STOPPED"]
     why = row.detail() if error._is_generic else sentence(str(error))
     return problem_response(
-        f"{why}.", row.code, row.http, {"Retry-After": str(row.wait_s)} if row.wait_s else {}
+        f"{why}.",
+        row.code,
+        row.http,
+        {"Retry-After": str(row.wait_s)} if row.wait_s else {},
+        row.cause,
     )
 
 

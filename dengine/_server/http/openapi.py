@@ -99,6 +99,7 @@ SCHEMAS = {
         title=TEXT,
         status=NUMBER,
         code=TEXT,
+        cause=TEXT,
         detail=TEXT,
         revision=NUMBER,
     ),
