@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from enum import Enum, auto
 from typing import TYPE_CHECKING
 
 from dengine._core.node import control, status
@@ -23,6 +24,39 @@ if TYPE_CHECKING:
     from dengine.config import Config
 
 LISTEN_S = 5.0  # for the queries of empty nodes, which repeat them twice a second
+
+
+class Verdict(Enum):
+    SERVE = auto()
+    OUTDATED = auto()  # the directory is a copy from before its cluster grew
+    BOTH_HAVE_SERVED = auto()  # refuse this start only, since either may have the data to keep
+    RIVALS = auto()  # refuse every start, until the rivals have shown that they are empty
+
+
+def decide(
+    *,
+    grown: bool = False,
+    foreign: bool = False,
+    recorded: bool = False,
+    awaited: bool = False,
+    has_unique_id: bool = False,
+    has_served: bool = False,
+) -> Verdict:
+    """Decide whether a sole member may serve.
+
+    Args:
+        grown: A peer has this cluster's ID and a newer configuration.
+        foreign: This node is configured to join, and a peer runs another cluster.
+        recorded: An earlier start found rivals.
+        awaited: One of those has not shown yet that it is empty.
+        has_unique_id: No other cluster can have this one's ID.
+        has_served: This directory has served requests.
+    """
+    if grown:
+        return Verdict.OUTDATED if has_unique_id else Verdict.RIVALS
+    if not (foreign or awaited):
+        return Verdict.SERVE
+    return Verdict.BOTH_HAVE_SERVED if has_served and not recorded else Verdict.RIVALS
 
 
 class SoleMember:
@@ -53,14 +87,24 @@ class SoleMember:
                     await self._all_empty.wait()
         awaited = set(self._awaited)
         grown, foreign = await self._query_peers()
-        if grown and self._has_unique_id:
+        if self._cluster.me.role != LEARNER:
+            foreign = set()
+        verdict = decide(
+            grown=bool(grown),
+            foreign=bool(foreign),
+            recorded=bool(self._recorded),
+            awaited=bool(awaited),
+            has_unique_id=self._has_unique_id,
+            has_served=bool(self._own["has_served"]),
+        )
+        if verdict is Verdict.OUTDATED:
             self._driver.stop_outdated(min(grown))
         if self._driver.core.failed is not None:
             raise self._driver.core.failed
-        running = grown | foreign if self._cluster.me.role == LEARNER else grown
-        if not running and not awaited:
+        running = grown | foreign
+        if verdict is Verdict.SERVE:
             control.record_serving(self._driver)
-        elif self._own["has_served"] and not grown and not self._recorded:
+        elif verdict is Verdict.BOTH_HAVE_SERVED:
             raise self._refusal(
                 running,
                 "is running in another cluster; this node has served requests too, so keep both "
