@@ -274,13 +274,17 @@ image: ## test only the Dockerfile and the Compose files, under QEMU, as root: P
 	$(MAKE) guest ONLY=docker
 
 GUEST_WHEEL = $(or $(PACKAGE),dist/dengine-*-cp311-*_x86_64.whl)
-guest: $(if $(PACKAGE),$(INSTALLED),wheel) ## run the systemd and Compose files under QEMU, as root: ONLY=systemd|docker PACKAGE=
-	@$(MAKE) --no-print-directory --silent build/guest/root
+guest: $(if $(PACKAGE),$(INSTALLED),wheel) ## run the deployment files under QEMU, as root: ONLY=systemd|docker|kubernetes PACKAGE=
+	@$(MAKE) --no-print-directory --silent $(addprefix build/guest/,root $(filter kubernetes,$(ONLY)))
 	$(RUN) -m tools.guest build/guest/root $(GUEST_WHEEL) $(if $(ONLY),--only $(ONLY))
 
 build/guest/root: tools/guest/root.sh pyproject.toml
 	mkdir -p $(@D)
 	tools/guest/root.sh "$(CURDIR)/$@" $(RUN) $(GUEST_WHEEL)
+
+build/guest/kubernetes:
+	micromamba create --yes --quiet --prefix "$(CURDIR)/$@" --override-channels --channel conda-forge \
+		kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 coredns
 
 # The quick checks come first. The checksums are written last, once everything has passed.
 release: ## build and check a release in dist/, without publishing: PYTHONS= IMAGE=0

@@ -7,11 +7,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypedDict
 
-from dengine.version import VERSION
-from tools.guest.machine import HANG_S, Guest
+from tools.guest.machine import HANG_S, IMAGE, Guest
 
 NODES = (1, 2, 3)
-IMAGE = f"dengine:{VERSION}"
 HTTP_PORTS = {node: 8080 + node for node in NODES}
 HEALTH_PORTS = {node: 10000 + node for node in NODES}
 WATCHDOG_S = 6  # instead of the unit's five minutes

@@ -6,13 +6,16 @@ import subprocess
 import time
 from pathlib import Path
 
+from dengine.version import VERSION
+
+IMAGE = f"dengine:{VERSION}"
 HERE = Path(__file__).parent
 CHECKOUT = HERE.parents[1]
 HANG_S = 1800  # of the host's time, for one command; the longest is `docker build`
 WAIT_S = 120  # of the guest's time, for a condition
 # With -icount, the guest's clock advances by 1 ns per instruction. Its timeouts are then those of a
 # slow machine, however busy the host is.
-QEMU = """qemu-system-x86_64 -accel tcg -icount shift=0 -cpu Westmere,+rdrand -smp 1 -m 2G
+QEMU = """qemu-system-x86_64 -accel tcg -icount shift=0 -cpu Westmere,+rdrand -smp 1 -m 3G
     -nodefaults -display none -nic none -no-reboot -device nvme,drive=disk,serial=1"""
 KERNEL = "root=/dev/nvme0n1 rw console=ttyS0 panic=-1 mitigations=off systemd.getty_auto=no"
 
@@ -82,8 +85,11 @@ class Guest:
         return line.decode(errors="replace")
 
 
-def make_disk(root: Path, wheel: Path, disk: Path) -> None:
-    """Write `root` to a disk, with dengine in the user's home, and a checkout for the image."""
+def make_disk(root: Path, wheel: Path, disk: Path, kubernetes: Path | None) -> None:
+    """Write `root` to a disk, with dengine in the user's home, and a checkout for the image.
+
+    `kubernetes` is the directory of its programs, if pods are to run.
+    """
     tree = disk.with_name("tree")
     subprocess.run(["cp", "--archive", "--link", root, tree], check=True)
     checkout = tree / "home/user/dengine"
@@ -92,7 +98,12 @@ def make_disk(root: Path, wheel: Path, disk: Path) -> None:
         shutil.copy(CHECKOUT / name, checkout / name)
     (checkout / "dist").mkdir()
     shutil.copy(wheel, checkout / "dist")
-    shutil.copy(HERE / "fill.py", tree / "srv")
+    for name in ("fill.py", "load.py", "kubernetes.sh"):
+        shutil.copy(HERE / name, tree / "srv")
+    if kubernetes is not None:
+        for program in (*kubernetes.glob("kube*"), kubernetes / "coredns"):
+            shutil.copy(program, tree / "usr/bin")
+        subprocess.run([HERE / "images.sh", tree, IMAGE], check=True, stdout=subprocess.DEVNULL)
     shutil.copy(HERE / "shell.service", tree / "etc/systemd/system")
     install = """systemctl --quiet add-wants multi-user.target shell.service
         cd /home/user
@@ -102,5 +113,5 @@ def make_disk(root: Path, wheel: Path, disk: Path) -> None:
         chown --recursive user: dengine venv"""
     path = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}
     subprocess.run(["chroot", tree, "sh", "-ec", install], check=True, env=path)
-    subprocess.run(["mkfs.ext4", "-q", "-d", tree, disk, "8G"], check=True, env=path)
+    subprocess.run(["mkfs.ext4", "-q", "-d", tree, disk, "16G"], check=True, env=path)
     shutil.rmtree(tree)
