@@ -73,8 +73,9 @@ def test_partial_file_is_a_prefix_on_a_faulty_link(make, fault):
 def test_no_piece_is_written_after_one_that_failed(make, error):
     lagging = Lagging(make)
     c, node = lagging.c, lagging.node
-    assert c.run_until(lambda: received(c, node) > 5 * PIECE_BYTES, 10 * SECOND)
-    c.fail(node, "write", 1, error)
+    assert c.run_until(lambda: received(c, node) > PIECE_BYTES, 10 * SECOND)
+    c.pause(node, 20 * MS)  # so that several pieces wait to be written
+    c.fail(node, "write", 2, error)
     assert c.run_until(lagging.is_installed, 60 * SECOND)
     converge(c)
 
