@@ -4,8 +4,12 @@ Error paths are exempt: `raise` statements, and the signature, which adds the tr
 """
 
 import html
+import os
 import re
+from contextlib import chdir
 from pathlib import Path
+from runpy import run_path
+from unittest.mock import patch
 
 import pytest
 from Cython.Compiler.Main import CompilationOptions, compile_single
@@ -14,13 +18,8 @@ pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).resolve().parents[2]
 CORE = ROOT / "dengine" / "_core"
-DIRECTIVES = {
-    "boundscheck": False,
-    "wraparound": False,
-    "initializedcheck": False,
-    "nonecheck": False,
-    "cdivision": True,
-}
+with patch.dict(os.environ, DENGINE_BUILD="release"), chdir(ROOT):
+    DIRECTIVES = run_path("setup.py")["DIRECTIVES"]
 HOT = {
     "base/crc": ["crc32c"],
     "disk/record": ["record_encode", "record_check"],

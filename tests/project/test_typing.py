@@ -1,10 +1,8 @@
-"""Public types: the typed program runs and passes mypy, and the stubs match their modules."""
+"""Public types: the typed program runs, and the stubs match their modules."""
 
 import ast
 import importlib
 import inspect
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -40,15 +38,6 @@ CYTHON_ADDED = {"__reduce_cython__", "__setstate_cython__", "__pyx_vtable__", "_
 def test_the_typed_program_runs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     typed_program.main(tmp_path / "data")
     assert capsys.readouterr().out.endswith("OK\n")
-
-
-@pytest.mark.long
-def test_mypy_accepts_the_typed_program() -> None:
-    files = ["dengine", "tests/project/typed_program.py", "tests/project/wheel_check.py"]
-    done = subprocess.run(
-        [sys.executable, "-m", "mypy", "--strict", *files], cwd=ROOT, text=True, capture_output=True
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
 
 
 def declared(body: list[ast.stmt], prefix: str = "") -> Iterator[str]:

@@ -1,5 +1,9 @@
 from dengine._core.store.leases cimport Leases
+from dengine._core.store.tree cimport Node
 
 
 cdef class Table:
     cdef Leases leases
+
+
+cdef size_t node_bytes(const Node *node) noexcept

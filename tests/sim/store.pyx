@@ -4,7 +4,8 @@ from libc.stdint cimport INT64_MAX, int64_t, uint64_t
 cimport dengine._core.store.tree as tree
 from dengine._core.base.interfaces cimport Item
 from dengine._core.store.kv cimport BUCKET_KEYS, BUCKET_SLOTS, KV, Bucket
-from dengine._core.store.tree cimport FANOUT, Cursor, Node, item_bytes, tree_next, tree_seek
+from dengine._core.store.tree cimport FANOUT, Cursor, Node, tree_next, tree_seek
+from tests.sim.leases cimport node_bytes
 
 
 def limit_allocations(int64_t n=INT64_MAX):
@@ -50,20 +51,6 @@ def bytes_used(KV kv not None) -> int:
     while place < places:
         place += <size_t>1 << (kv.depth - kv.directory[place].depth)
         total += sizeof(Bucket)
-    return total
-
-
-cdef size_t node_bytes(const Node *node) noexcept:
-    cdef size_t total
-    cdef int i
-    if node == NULL:
-        return 0
-    total = sizeof(Node) + (FANOUT * sizeof(Node *) if node.height else 0)
-    for i in range(node.count):
-        if node.item[i] != NULL:
-            total += item_bytes(node.item[i].key_size, node.item[i].value_size)
-        if node.height:
-            total += node_bytes(node.child[i])
     return total
 
 
