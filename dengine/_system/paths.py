@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import warnings
 
 from dengine.errors import ConfigError
 
@@ -25,6 +26,12 @@ def user_path(path: str | bytes | os.PathLike[str] | os.PathLike[bytes], what: s
     if not text.strip():
         raise ConfigError(
             f"the path of the {what} is empty; check for an unset environment variable"
+        )
+    if text == ":memory:":
+        warnings.warn(
+            'unlike in SQLite, ":memory:" is an ordinary directory, whose data lasts; use '
+            'tempfile.TemporaryDirectory(), or write "./:memory:" to keep it',
+            stacklevel=1,
         )
     if "\0" in text:
         raise ConfigError(f"the path of the {what}, {text!r}, contains a zero byte")

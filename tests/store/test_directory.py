@@ -215,3 +215,12 @@ def test_invalid_path_or_settings(tmp_path: Path) -> None:
     with pytest.raises(Error, match="DiskFirst always syncs immediately"):
         dengine.open(tmp_path / "s", flush_policy={"Batch": {"threshold": 1, "interval_ms": 5}})
     assert not (tmp_path / "s").exists()
+
+
+@pytest.mark.parametrize("opener", [dengine.open, dengine.connect])
+def test_sqlites_name_for_memory_warns(tmp_path, monkeypatch, opener) -> None:
+    monkeypatch.chdir(tmp_path)
+    with pytest.warns(UserWarning, match="ordinary directory"), opener(":memory:") as db:
+        db["k"] = "v"
+    with opener("./:memory:") as db:
+        assert db["k"] == b"v"
