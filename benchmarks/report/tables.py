@@ -4,7 +4,7 @@ from statistics import median
 from textwrap import fill, wrap
 
 from benchmarks.report.figures import LIMIT, Row, Run, amount, number
-from benchmarks.report.sections import DISTANCE, NO_NGINX, SECTIONS, USES, Section
+from benchmarks.report.sections import DISTANCE, NO_NGINX, SECTIONS, STARTING, USES, Section
 
 NOISY = 0.1  # above this share of background load, a run should be repeated
 HEAD = ["dengine", "peer", "ratio (95% CI)"]
@@ -99,17 +99,19 @@ def markdown(run: Run) -> dict[str, str]:
 
 def headlines(run: Run) -> str:
     """Return the README's table, with each figure beside the fastest peer for the same job."""
-    table = [["Use", "Read", "Best rival", "Write with fsync", "Best rival"], ["---"] * 5]
+    head = ["Use", "dengine reads", "Compared with", "dengine writes, with fsync", "Compared with"]
+    table = [head, ["---"] * 5]
     for use, section, *labels in USES:
         table.append([use])
         for row in run.best_rows(section.figures[label] for label in labels):
-            _, ours, theirs, _ = cells(row)
-            table[-1] += {
-                "": [f"**{ours}**", theirs],
-                "tie": [ours, f"{theirs}, a tie"],
-                "worse": [ours, f"**{theirs}**"],
-            }[row.verdict]
-    return f"{as_markdown(table)}\nThe faster one is in bold. Measured on {run.machine}.\n"
+            ratio = "a tie" if row.verdict == "tie" else f"**{row.ratio:.1f}x**"
+            table[-1] += [amount(median(row.ours), row.figure.unit), f"{row.peer}: {ratio}"]
+    script, *_ = run.rows(STARTING.figures["script with connect"])
+    _, ours, theirs, _ = cells(script)
+    return (
+        f"{as_markdown(table)}\nAbove 1x, dengine is faster. Starting is slow: the script above "
+        f"takes {ours} ({theirs}).\nMeasured on {run.machine}.\n"
+    )
 
 
 def as_markdown(table: list[list[str]]) -> str:

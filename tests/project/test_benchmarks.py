@@ -214,8 +214,8 @@ def test_every_report_names_the_fastest_peer_for_the_same_job(peer: str) -> None
     }
     run.measurements["Client: put"] = {"dengine": [2.0], "etcd": [3.0], GLIDE: [1.0]}
     client, shared = tables.headlines(run).splitlines()[3:5]
-    assert client.endswith("| **2 s** | etcd 3 s |")
-    assert shared.endswith(f"| 2 s | **{peer} 1 s** |")
+    assert client.endswith("| 2 s | etcd: **1.5x** |")
+    assert shared.endswith(f"| 2 s | {peer}: **0.5x** |")
     summary = [" ".join(line.split()) for line in tables.summary(run)]
     assert f"put with fsync 2 s {peer} 1 s 0.5x worse" in summary
     assert f"put 2 s {GLIDE} 1 s 0.5x worse" in summary
