@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import errno
 import os
 import re
 import shutil
-import socket
 import sys
 import tempfile
 import time
@@ -25,7 +23,6 @@ from dengine._core.node import control, readonly
 from dengine._core.node.restore import restore as restore_snapshot
 from dengine._core.snapshot.file import has_foreign_header
 from dengine._fsck.scan import lock_holder
-from dengine._model.names import SOCKET_FILE
 from dengine._node.datadir import Directory, Setup, SnapshotRequest, setup_of
 from dengine._node.downtime import Offsets, write_offsets
 from dengine._system import stdio
@@ -33,14 +30,13 @@ from dengine._system.backend import fsync
 from dengine._system.dirlock import sync_directory
 from dengine._system.files import Files
 from dengine._system.paths import user_path
-from dengine._system.unix import address_of
 from dengine.cli.admin import open_response, refuse_password
 from dengine.cli.arguments import DENIED, SECONDS, is_denied
 from dengine.cli.attach import attached, directory_option, load_if_closed
 from dengine.cli.clusters import in_one_cluster
 from dengine.cli.directory import signals_raise, writable
 from dengine.cli.output import discard_output, print_error
-from dengine.cli.paths import require_data_directory
+from dengine.cli.paths import is_shared, require_data_directory
 from dengine.cli.progress import Bar
 from dengine.cli.snapshot import request_snapshot
 from dengine.cli.transfer import PROBE_S
@@ -218,16 +214,6 @@ def open_snapshot(directory: str) -> BinaryIO:
             store._driver.run()
             time.sleep(SNAPSHOT_POLL_S)
         return open(data_dir.newest_snapshot(store._driver), "rb", opener=data_dir.files.open)
-
-
-def is_shared(directory: str) -> bool:
-    """Return whether a node is listening on the directory's socket, also in another container."""
-    with (
-        socket.socket(socket.AF_UNIX) as probe,
-        address_of(os.path.join(directory, SOCKET_FILE)) as address,
-    ):
-        probe.setblocking(False)
-        return probe.connect_ex(address) in (0, errno.EAGAIN)
 
 
 @contextmanager

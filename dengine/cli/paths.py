@@ -1,9 +1,13 @@
 """Recognizes a data directory by its file names, without loading the core."""
 
+import errno
 import os
+import socket
 from pathlib import Path
 
+from dengine._model.names import SOCKET_FILE
 from dengine._system.ownership import SUBDIRECTORIES
+from dengine._system.unix import address_of
 from dengine.cli.arguments import DENIED, is_denied
 from dengine.errors import StorageError
 
@@ -30,7 +34,7 @@ def require_data_directory(directory: str) -> None:
     """Raise StorageError unless a node has been started in the directory."""
     if why := diagnose_path(directory):
         raise StorageError(f"{directory} {why}")
-    if not os.path.lexists(os.path.join(directory, "meta")):
+    if not os.path.lexists(os.path.join(directory, "meta")) and not is_shared(directory):
         raise StorageError(
             f"{directory} is not a data directory; specify the directory that "
             "contains `meta` and `log`"
@@ -50,3 +54,13 @@ def is_vacant(directory: str) -> bool:
 
 def is_node(directory: str) -> bool:
     return any(os.path.lexists(os.path.join(directory, name)) for name in ("meta", "log"))
+
+
+def is_shared(directory: str) -> bool:
+    """Return whether a node is listening on the directory's socket, also in another container."""
+    with (
+        socket.socket(socket.AF_UNIX) as probe,
+        address_of(os.path.join(directory, SOCKET_FILE)) as address,
+    ):
+        probe.setblocking(False)
+        return probe.connect_ex(address) in (0, errno.EAGAIN)
