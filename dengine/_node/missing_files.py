@@ -6,6 +6,7 @@ The node still has all data in memory, so the error gives the operator a chance 
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from dengine._core.node.status import restart_files
@@ -21,8 +22,9 @@ log = logging.getLogger("dengine.storage")
 
 CHECK_S = 10.0
 SAVE = (
-    "its data is still in memory, so before it stops, write any key, take a backup (`dengine "
-    "backup`, or `snapshot()` of a store) and restore that into a new directory"
+    "its data is still in memory, so before it stops, pause writes and take a backup (`dengine "
+    "backup` or `snapshot()`), or copy the keys if that gives no file (`dengine export` or "
+    "`items()`), and continue in a new directory"
 )
 RESTORE = "put the files back, or restore a backup"
 
@@ -34,17 +36,22 @@ class MissingFiles:
         self.files = files
         self.due = monotonic() + CHECK_S
         self.is_reported = False
+        self.reopen_log: Callable[[], None] = lambda: None  # for a log in the same directory
 
     def check_if_due(self, driver: Driver) -> float:
         """Return the seconds until the next check."""
         if (now := monotonic()) >= self.due:
             self.due = now + CHECK_S
-            self.check(driver, SAVE)
+            if not self.is_reported and (missing := self.find(driver)):
+                self.reopen_log()
+                self.report(missing, SAVE)
         return self.due - now
 
-    def check(self, driver: Driver, advice: str = RESTORE) -> None:
-        if self.is_reported or not (missing := self.find(driver)):
-            return
+    def check_at_close(self, driver: Driver) -> None:
+        if not self.is_reported and (missing := self.find(driver)):
+            self.report(missing, RESTORE)
+
+    def report(self, missing: list[str], advice: str) -> None:
         self.is_reported = True
         log.error(
             "%s has lost %s, which the next start needs; %s; in a cluster, replace this node "

@@ -212,7 +212,7 @@ class Node:
 
     def _release(self) -> None:
         try:
-            self.directory.missing_files.check(self.driver)
+            self.directory.missing_files.check_at_close(self.driver)
             control.close(self.driver)
             self._update_downtime()
         finally:

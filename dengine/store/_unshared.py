@@ -229,7 +229,7 @@ class Store(LocalStore, BaseStore):
             self._ticker.end()
         if self._runner is not None:
             self._runner.close()
-        self._directory.missing_files.check(self._driver)
+        self._directory.missing_files.check_at_close(self._driver)
         control.close(self._driver)
         self._directory.downtime.update(self._driver)
         self._directory.close()

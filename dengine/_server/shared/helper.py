@@ -129,6 +129,7 @@ class Helper:
         node, config = self.node, self.config
         if node.directory.socket is None:
             raise unshareable(self.files.path, node.directory.socket_error)
+        node.directory.missing_files.reopen_log = lambda: open_log(self.files)
         await node.start()
         if node.failed.done():  # replaying its log failed
             node.failed.result()
@@ -223,8 +224,8 @@ def open_log(files: Files) -> None:
 
 
 def rotate_log(files: Files) -> None:
-    """Begin a new log if this one is full or deleted, unless another helper has just done so."""
-    if (own := os.fstat(2)).st_size <= LOG_BYTES and own.st_nlink:
+    """Begin a new log if this one is full, unless another helper has just done so."""
+    if (own := os.fstat(2)).st_size <= LOG_BYTES:
         return
     with suppress(OSError):
         if any(files.is_foreign(name, OWN_LOG) for name in (LOG_FILE, f"{LOG_FILE}.1")):
