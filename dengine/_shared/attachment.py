@@ -109,6 +109,7 @@ class Attachment(Pool):
         self.cluster = ""  # the ID of the store, once attached
         self.is_served = False  # it first attached to `dengine serve`, which others restart
         self.inherited = b"", 0  # `process` and its applied index, at the fork of this process
+        self.term: int | None = None  # of that process, if it cannot get peers and thus keeps it
         self.has_lost_writes = False
         self.found: os.stat_result | None = None  # the directory, when this handle first saw it
         with suppress(OSError):  # the kernel lets a read-only mount connect to a socket
@@ -128,14 +129,16 @@ class Attachment(Pool):
         self.latest = None
 
     def __reduce__(self) -> tuple[object, ...]:
+        state = self.usable, self.cluster, self.is_served  # all that release 0.8 can load
         return (
             Attachment,
             (self.directory, self.options, self.wanted, self.lock_timeout, None, self.closed),
-            (self.usable, self.cluster, self.is_served),
+            (*state, True) if self.has_lost_writes else state,
         )
 
-    def __setstate__(self, state: tuple[bool, str, bool]) -> None:
-        self.usable, self.cluster, self.is_served = state
+    def __setstate__(self, state: tuple[bool, str, bool, *tuple[bool, ...]]) -> None:
+        self.usable, self.cluster, self.is_served, *lost = state
+        self.has_lost_writes = any(lost)
 
     @property
     def links(self) -> list[Link]:
@@ -267,7 +270,8 @@ class Attachment(Pool):
             )
         if self.cluster not in ("", node["cluster"]):
             raise self._replaced_error()
-        self._check_recovery(welcome.process, node.get("recovered"))
+        terms = node.get("terms", [])
+        self._check_recovery(welcome.process, terms)
         options = Options(*node["options"])._replace(user=welcome.user)
         check_agreement(self.directory, self.wanted, options)
         table, *store = welcome.files
@@ -280,6 +284,7 @@ class Attachment(Pool):
         if self.is_served == node["served"]:
             self.options = options
         self.level = node.get("level", 0)
+        self.term = terms[-1][0] if terms and options.from_directory else None
         if welcome.process != self.process:  # another thread may have been faster
             self._replace_node(memory, welcome.process)
         self.unchecked_sources = {
@@ -289,16 +294,18 @@ class Attachment(Pool):
         for path in [*self.unchecked_sources]:
             self.check_source(path)
 
-    def _check_recovery(self, process: bytes, recovered: int | None) -> None:
-        """Refuse a helper's successor that has found less in the log than the helper applied."""
+    def _check_recovery(self, process: bytes, terms: list[tuple[int, int]]) -> None:
+        """Refuse a node if a successor of our helper found less in the log than that had applied.
+
+        Each process begins a term at the end of the log. `terms` has their first indexes, as far
+        back as the log goes.
+        """
         previous, memory = self.process, self.node
         previous, applied = (previous, memory.applied) if previous else self.inherited
-        if (
-            recovered is not None
-            and recovered < applied
-            and process != previous
-            and not self.is_served
-        ):
+        if not terms or previous in (b"", process) or self.is_served:
+            return
+        earliest = terms[-1][0] if self.term is None else self.term + 1
+        if any(term >= earliest and first <= applied for term, first in terms):
             self.has_lost_writes = True  # for good, since the log will grow again
             raise self._lost_writes_error()
 

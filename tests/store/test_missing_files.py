@@ -1,6 +1,7 @@
 """Another program deletes files of an open store."""
 
 import logging
+import pickle
 import shutil
 import threading
 
@@ -99,5 +100,41 @@ def test_restarted_helper_does_not_serve_an_older_store(tmp_path, is_killed):
         for db in (writer, reader, writer):
             with pytest.raises(StorageError, match="has lost acknowledged writes"):
                 db.count()
+        with pickle.loads(pickle.dumps(writer)) as copy, pytest.raises(StorageError, match="lost"):
+            copy.count()
     with dengine.connect(tmp_path) as db:
         assert list(db) == [b"first"]
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_idle_handle_checks_the_helpers_that_it_never_met(tmp_path, is_deleted):
+    with dengine.connect(tmp_path) as idle:
+        idle["first"] = "1"
+        idle.snapshot()
+        fill(idle)
+        if is_deleted:
+            delete(tmp_path, "log/*")
+        kill(node_pid(tmp_path))
+        for _ in range(2):
+            with dengine.connect(tmp_path) as other:
+                fill(other)
+                fill(other)
+        if is_deleted:
+            with pytest.raises(StorageError, match="has lost acknowledged writes"):
+                idle.count()
+        else:
+            assert idle.count() == len(DATA) + 1
+
+
+@pytest.mark.parametrize("pattern", ["meta", "log/*"])
+def test_commands_save_a_shared_store(tmp_path, pattern):
+    data, backup, new = (str(tmp_path / name) for name in ("data", "backup", "new"))
+    with dengine.connect(data) as db:
+        fill(db)
+        delete(tmp_path / "data", pattern)
+        for command in (["export", "--dir", data], ["backup", data, backup]):
+            result = CliRunner().invoke(root, command)
+            assert result.exit_code == 0, result.output
+    assert CliRunner().invoke(root, ["restore", backup, new]).exit_code == 0
+    with dengine.open(new) as db:
+        assert dict(db.items()) == DATA

@@ -60,5 +60,5 @@ def identity(driver: Driver) -> dict[str, int]:
 def restart_files(driver: Driver) -> list[list[str]]:
     """Return lists of files, each of which is enough for a restart, the newest first."""
 
-def recovered_index(driver: Driver) -> int | None:
-    """Return the last index that a single node found on its disk, or None if it has peers."""
+def term_starts(driver: Driver) -> list[tuple[int, int]]:
+    """Return the latest terms of a single node, each with its first known index."""

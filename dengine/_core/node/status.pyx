@@ -12,6 +12,7 @@ from dengine._core.raft.members cimport OTHER_SELF, PROMOTING, VOTER, VOTER_OLD,
 from dengine._core.raft.messages cimport FOLLOWER, LEADER
 from dengine._core.raft.progress cimport SNAPSHOT
 from dengine._core.raft.quorum cimport is_voter
+from dengine._core.raft.terms cimport Terms
 from dengine._core.raft.wire cimport PIECE
 from dengine._core.snapshot.file cimport SNAPSHOTS_KEPT
 from dengine._core.snapshot.transfer cimport Offer, Source
@@ -23,6 +24,8 @@ from dengine._core.disk.preallocation import segment_name
 from dengine._core.snapshot.file import snapshot_name
 
 ROLES = ("follower", "precandidate", "candidate", "leader")
+MAX_TERM_STARTS = 100
+NEXT_TERM = 2 ** 63             # stands for a term that is higher than any so far
 HIGHEST_VERSION = MAX_VERSION
 IDEMPOTENCY_RESULT_BYTES = BYTES_PER_RESULT
 
@@ -275,9 +278,17 @@ def restart_files(Driver driver not None) -> list:
     return choices
 
 
-def recovered_index(Driver driver not None):
-    """Return the last index that a single node found on its disk, or None if it has peers."""
-    return driver.core.checkpoint.replayed if driver.core.single_node else None
+def term_starts(Driver driver not None) -> list:
+    """Return the latest terms of a single node, each with its first known index."""
+    cdef Core core = driver.core
+    cdef Terms terms = core.raft.terms
+    if not core.single_node:
+        return []
+    starts = [(terms.term[i], terms.start[i]) for i in range(
+        terms.count - min(terms.count, <size_t>MAX_TERM_STARTS), terms.count)]
+    if core.raft.role != LEADER or terms.last_term() != core.raft.term:     # no entry in it yet
+        starts.append((NEXT_TERM, terms.last + 1))
+    return [(terms.base_term, terms.base), *starts]
 
 
 def snapshot_transfers(Driver driver not None) -> list:

@@ -18,7 +18,7 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls.engine import EngineBase
-from dengine._core.node.status import cluster_version, recovered_index
+from dengine._core.node.status import cluster_version, term_starts
 from dengine._core.shared.server import Connection
 from dengine._core.shared.table import NodeTable
 from dengine._node.datadir import SOCKET_BACKLOG
@@ -76,7 +76,6 @@ class SharedServer(ServerState):
             "options": options,
             "served": on_last_close is None,
             "pins_with_reads": True,
-            "recovered": recovered_index(node.driver),
             "layout": layout(),
             "sources": {} if runner is None else runner.versions.sources,
         }
@@ -99,7 +98,8 @@ class SharedServer(ServerState):
             transport.abort()
             return
         level = cluster_version(self.node.driver)
-        description = json.dumps(self._description | {"level": level}).encode()
+        current = {"level": level, "terms": term_starts(self.node.driver)}
+        description = json.dumps(self._description | current).encode()
         welcome = WELCOME.pack(MAGIC, PROTOCOL, self._process, len(description)) + description
         try:
             with socket.socket(fileno=os.dup(fd)) as own, ExitStack() as stack:
