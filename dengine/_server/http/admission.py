@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import hmac
 from collections.abc import Callable
+from functools import partial
 from inspect import isawaitable
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -84,28 +85,29 @@ class Admission:
 
     def protect(self, rule: Rule, handler: Handler, stale: bool) -> Handler:
         """Wrap the handler with its route's rule. For `stale`, see `identify`."""
+        return handler if rule.public else partial(self.admit, rule, handler, stale)
 
-        async def admit(request: Request) -> Response | Problem:
-            may_be_stale = stale or self.is_stale_read(request)
-            may_be_stale |= request.path == PUTS_PATH  # its handler then refuses every put
-            if not (may_be_stale or self.guard.is_current) and request.caller.name:
-                may_be_stale = await is_eventual_txn(request)
-            caller = await self.identify(request, stale=may_be_stale)
-            if caller is None:
-                return no_leader(request)
-            if not caller.name:
-                return unknown(request)
-            try:
-                rule.check(caller)
-            except AccessError as error:
-                return error_response(error, "forbidden")
-            try:
-                response = handler(replace(request, caller=caller))
-                return await response if isawaitable(response) else response
-            except CallerChanged:
-                return await admit(request)
-
-        return handler if rule.public else admit
+    async def admit(
+        self, rule: Rule, handler: Handler, stale: bool, request: Request
+    ) -> Response | Problem:
+        may_be_stale = stale or self.is_stale_read(request)
+        may_be_stale |= request.path == PUTS_PATH  # its handler then refuses every put
+        if not (may_be_stale or self.guard.is_current) and request.caller.name:
+            may_be_stale = await is_eventual_txn(request)
+        caller = await self.identify(request, stale=may_be_stale)
+        if caller is None:
+            return no_leader(request)
+        if not caller.name:
+            return unknown(request)
+        try:
+            rule.check(caller)
+        except AccessError as error:
+            return error_response(error, "forbidden")
+        try:
+            response = handler(replace(request, caller=caller))
+            return await response if isawaitable(response) else response
+        except CallerChanged:
+            return await self.admit(rule, handler, stale, request)
 
     async def identify(self, request: Request, *, stale: bool) -> Caller | None:
         """Return the caller, whose name is empty if it is unknown, or None if the node cannot tell
