@@ -315,8 +315,13 @@ def test_snapshot_transfer_resumes_after_a_restart(make, who):
         had = received(c, node)
         assert c.run_until(lambda had=had: received(c, node) > had, 20 * SECOND)
         victim = node if who == "follower" else leader
-        got += received(c, node) if victim == node else 0
+        counted = got + received(c, node)
         c.kill(victim)
+        if victim == node:
+            disk = c.nodes[node].disk
+            [part] = [name for name in disk.names(SNAPSHOTS) if name.endswith(".part")]
+            got = len(disk.read(f"{SNAPSHOTS}/{part}"))
+            assert got - counted in (0, 256 << 10)  # a piece may be written, but not yet counted
         c.boot(victim)
     assert c.run_until(lambda: c.nodes[node].driver.core.transfer.installed, 20 * SECOND)
     c.boot(third)
@@ -324,8 +329,7 @@ def test_snapshot_transfer_resumes_after_a_restart(make, who):
     assert c.nodes[node].driver.core.transfer.installed == 1
     size = len(c.nodes[node].disk.read(f"{SNAPSHOTS}/{c.snapshots(node)[0]}"))
     assert size > 1_800_000
-    uncounted = 3 * (256 << 10)  # each kill may follow a write
-    assert size - uncounted <= got + received(c, node) <= size
+    assert got + received(c, node) == size
 
 
 def test_transfer_completes_although_new_snapshots_outpace_it(make):
