@@ -3,6 +3,7 @@
 import errno
 import os
 import socket
+from contextlib import suppress
 from pathlib import Path
 
 from dengine._model.names import SOCKET_FILE
@@ -59,8 +60,10 @@ def is_node(directory: str) -> bool:
 def is_shared(directory: str) -> bool:
     """Return whether a node is listening on the directory's socket, also in another container."""
     with (
+        suppress(OSError),  # a sandbox may forbid sockets
         socket.socket(socket.AF_UNIX) as probe,
         address_of(os.path.join(directory, SOCKET_FILE)) as address,
     ):
         probe.setblocking(False)
         return probe.connect_ex(address) in (0, errno.EAGAIN)
+    return False

@@ -47,6 +47,13 @@ def test_connect_names_what_it_lacks(tmp_path, call):
 
 
 @on_x86
+def test_wrong_directory_is_named_without_sockets(tmp_path):
+    program = FORBID % CALLS["socket"] + "import runpy; runpy.run_module('dengine', {}, '__main__')"
+    done = python("-c", program, "backup", tmp_path, "-")
+    assert "is not a data directory" in done.stderr
+
+
+@on_x86
 def test_server_needs_no_shared_memory(tmp_path):
     cluster = Cluster(tmp_path, 1)
     cluster.prelude = f"exec({FORBID % CALLS['memfd_create']!r})"
