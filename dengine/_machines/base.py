@@ -42,7 +42,7 @@ from typing import (
 
 import msgspec
 
-from dengine._machines import serialization
+from dengine._machines import serialization, shapes
 from dengine._machines.sources import note_source
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._model.types import Decode
@@ -265,9 +265,13 @@ class Method:
         self.kinds = tuple.__class_getitem__(kinds)
         self.exact = kinds if {*kinds} <= ATOMS else None  # these types need no trial decoding
         records = [*records_in(msgspec.inspect.type_info(self.kinds), set())]
-        self.models = [*filter(is_model, types_in(tuple.__class_getitem__(declared)))]
+        types = types_in(tuple.__class_getitem__(declared))
+        self.models = [*filter(is_model, types)]
         self.fields = {field.encode_name for each in records for field in each.fields}
         self.fields |= {name for each in self.models for name in each.model_fields}
+        positions = map(str, range(len(declared)))
+        self.shape = sorted({*positions, *self.fields, *shapes.class_fields(types)})  # announced
+        self.is_strict = any(map(shapes.rejects_unknown_fields, types))
         self.has_arrays = any(getattr(each, "array_like", False) for each in records)
         self.is_untyped = any(map(is_untyped, declared))
         self.calls_to_watch = WATCHED_CALLS if self.changes and self.is_untyped else 0
@@ -292,11 +296,6 @@ class Method:
             deepcopy(value) if value is self.defaults.get(name) else value
             for name, value in zip(self.names, self.decode_logged(data), strict=True)
         )
-
-    @property
-    def shape(self) -> list[str]:
-        """The argument positions and the field names within them, as announced to other nodes."""
-        return sorted({*map(str, range(len(self.names))), *self.fields})
 
     def encode(
         self, args: Sequence[object], named: Mapping[str, object], unknown: Collection[str] = ()
@@ -378,12 +377,21 @@ class Method:
         return set()
 
     def without(self, unknown: Collection[str], decoded: Sequence[object]) -> bytes:
-        """Encode the arguments for older programs. Raise ValueError if they would lose data."""
+        """Encode the arguments for older programs. Raise ValueError if they would lose data.
+
+        New fields are still logged unless those programs would reject them, as defaults can change.
+        """
         known = [value for position, value in enumerate(decoded) if str(position) not in unknown]
+        complete = self.pack(known)
+        try:
+            data = DECODER.decode(complete)
+        except TypeError:  # it has a record as the key of a dict
+            return complete
+        shapes.remove_class_fields(Part(data, tuple(known), hints=[self.kinds]), unknown)
         with suppress(msgspec.ValidationError):
-            reduced = ENCODER.encode(stripped(builtins(known), unknown))
+            reduced = ENCODER.encode(shapes.stripped(data, unknown))
             if tuple(self.decode_arguments(reduced)) == tuple(decoded):
-                return self.pack(known)
+                return reduced if self.is_strict else complete
         raise ValueError("not all nodes run a program that has the new arguments or fields yet")
 
     def from_json(self, args: Sequence[object], named: Mapping[str, object]) -> Sequence[object]:
@@ -714,13 +722,6 @@ def unencoded_fields(value: object) -> set[str]:
         return set()
     encoded = by_field(kind, names, builtins(value))
     return {keys_of(kind, name)[-1] for name in names if name not in encoded}
-
-
-def stripped(value: object, names: Collection[str]) -> object:
-    """Return the value with the named fields removed at every depth."""
-    if isinstance(value, dict):
-        return {name: stripped(each, names) for name, each in value.items() if name not in names}
-    return [stripped(each, names) for each in value] if isinstance(value, list) else value
 
 
 def plain(value: object, checked: bool = False) -> object:

@@ -9,9 +9,11 @@ those commands, so it also holds after a restart.
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
+from dengine._machines.shapes import SEPARATOR, lacks
 from dengine._machines.versions import Announcement, Versions, is_command_key, runnable_commands
 
 if TYPE_CHECKING:
@@ -62,11 +64,13 @@ class Downgrade:
             self.lost |= found[self.node]
         self.announced_by = {node: parts & self.lost for node, parts in found.items()}
         self.older_nodes = {
-            node for node, each in self.versions.known.items() if self.announced - parts_in(each)
+            node
+            for node, each in self.versions.known.items()
+            if missing(self.announced, parts_in(each))
         }
 
     def unsupported(self, announcement: Announcement) -> set[Part]:
-        return parts_in(announcement) - self.supported
+        return missing(parts_in(announcement), self.supported)
 
     def parts_in_use(self, peers: list[int]) -> set[Part]:
         """Return the lost parts that one of these nodes still has."""
@@ -118,12 +122,22 @@ def parts_of(shapes: Iterable[tuple[str, Iterable[object]]]) -> set[Part]:
     return {(key, str(part)) for key, shape in shapes for part in ("", *shape)}
 
 
+def missing(parts: set[Part], present: set[Part]) -> set[Part]:
+    """Return those of `parts` that the program with the parts `present` lacks."""
+    shapes: defaultdict[str, set[str]] = defaultdict(set)
+    for key, part in present:
+        shapes[key].add(part)
+    return {(key, part) for key, part in parts if lacks(shapes[key], part)}
+
+
 def describe(parts: set[Part]) -> str:
     names = []
     for key, part in sorted(parts):
         if not part:
             names.append(f"the command {key}")
         elif (key, "") not in parts:
-            what = f"argument {int(part) + 1}" if part.isdecimal() else f"the field {part}"
+            field = part.rpartition(SEPARATOR)[2]
+            what = f"argument {int(part) + 1}" if part.isdecimal() else f"the field {field}"
             names.append(f"{what} of {key}")
+    names = [*dict.fromkeys(names)]
     return ", ".join(names[:MAX_NAMED]) + (" and more" if len(names) > MAX_NAMED else "")

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from dengine._machines.base import Method
+from dengine._machines.base import ENCODER, Method
+from dengine._machines.shapes import lacks, without_classes
 
 ANNOUNCE = b"@announce"  # internal command: node, result of its `Versions.announcement`
 SOURCE = "@source"
+MAX_ANNOUNCED_BYTES = 512 << 10  # beyond this, shapes omit their classes, to fit into a command
 
 # MACHINE.COMMAND -> its versions, MACHINE.COMMAND/VERSION -> that version's `Method.shape`, and
 # since release 0.9, MACHINE.@source -> the hash of its module, if that is known.
@@ -48,7 +50,9 @@ class Versions:
                 found[key_of(machine, name, each.version).decode()] = each.shape
             if self.sources[machine]:
                 found[f"{machine}.{SOURCE}"] = [self.sources[machine]]
-        return found
+        if len(ENCODER.encode(found)) <= MAX_ANNOUNCED_BYTES:
+            return found
+        return {key: without_classes(parts) for key, parts in found.items()}
 
     def is_announced(self, node: int) -> bool:
         """Return whether the latest announcement of `node` is that of this program."""
@@ -89,9 +93,9 @@ class Versions:
             agreed[command] = max(common, default=0)
             for each in (method, *method.older.values()):
                 key = key_of(machine, name, each.version)
-                shapes = [peer.get(key.decode(), each.shape) for peer in announced]
+                shapes = [{*peer.get(key.decode(), each.shape)} for peer in announced]
                 unknown[key] = {
-                    part for shape in shapes for part in each.shape if part not in shape
+                    part for shape in shapes for part in each.shape if lacks(shape, part)
                 }
         self.unknown = unknown  # first, as other threads use it for the keys in `agreed`
         self.agreed = agreed

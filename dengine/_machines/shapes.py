@@ -1,0 +1,88 @@
+"""The fields of a command's arguments, by class, and how to leave out those that a peer lacks.
+
+A command's *shape* lists argument positions, field names, and since release 0.9, CLASS::FIELD.
+Names alone would miss a new field that has the name of one in another class. Classes alone would
+take a renamed one for new, so CLASS::FIELD is compared only with a shape that has CLASS::.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, get_origin
+
+from dengine._values.differences import Part, hints_of, paired
+from dengine._values.records import SCALARS, field_names, field_types, is_model, keys_of
+
+SEPARATOR = "::"
+
+
+def class_fields(kinds: Iterable[object]) -> set[str]:
+    """Return the parts of a shape for those of the types that have fields."""
+    return {
+        part_for(kind, key)
+        for kind in kinds
+        if isinstance(kind, type) and (keys := encoded_keys(kind)) is not None
+        for key in ("", *keys)
+    }
+
+
+def part_for(kind: type, key: object) -> str:
+    return f"{kind.__qualname__}{SEPARATOR}{key}"
+
+
+def encoded_keys(kind: Any) -> Iterable[str | int] | None:
+    """Return the keys or positions in the plain form of a class, or None if it has no fields."""
+    if issubclass(kind, tuple) and hasattr(kind, "_fields"):
+        return range(len(kind._fields))
+    if (names := field_names(kind)) is None:
+        return field_types(kind) if hasattr(kind, "__total__") else None  # a TypedDict
+    if (config := getattr(kind, "__struct_config__", None)) and config.array_like:
+        return range(len(names) + (config.tag is not None))
+    return [keys_of(kind, name)[-1] for name in names]
+
+
+def without_classes(shape: Iterable[int | str]) -> list[int | str]:
+    return [part for part in shape if SEPARATOR not in str(part)]
+
+
+def lacks(shape: Collection[object], part: str) -> bool:
+    """Return whether the program with this shape lacks a part of another."""
+    name, separator, _ = part.partition(SEPARATOR)
+    return part not in shape and (not separator or name + separator in shape)
+
+
+def rejects_unknown_fields(kind: object) -> bool:
+    config = kind.model_config if is_model(kind) else getattr(kind, "__pydantic_config__", None)
+    return (
+        (config or {}).get("extra") == "forbid"
+        or getattr(getattr(kind, "__struct_config__", None), "forbid_unknown_fields", False)
+        or hasattr(kind, "_field_defaults")  # a named tuple
+    )
+
+
+def remove_class_fields(part: Part, unknown: Collection[str]) -> None:
+    """Remove each unknown CLASS::FIELD from `part.written`, the plain form of `part.read`."""
+    data, value = part.written, part.read
+    given, kept = paired(data, value)
+    if given is None or kept is None:
+        return
+    if isinstance(value, Mapping):  # its keys may be encoded, but keep their order
+        given = dict(zip(kept, given.values(), strict=False))
+    for key, member in given.items():
+        if type(member) not in SCALARS and key in kept:
+            remove_class_fields(Part(member, kept[key], part, key), unknown)
+    hints = hints_of(part) if isinstance(value, dict) else [type(value)]
+    for kind in (get_origin(each) or each for each in hints):
+        if isinstance(kind, type) and isinstance(data, dict):
+            for key in [key for key in data if part_for(kind, key) in unknown]:
+                del data[key]
+        elif isinstance(kind, type) and isinstance(data, list):
+            while part_for(kind, len(data) - 1) in unknown:
+                data.pop()
+
+
+def stripped(value: object, names: Collection[str]) -> object:
+    """Return the value with the named fields removed at every depth."""
+    if isinstance(value, dict):
+        return {name: stripped(each, names) for name, each in value.items() if name not in names}
+    return [stripped(each, names) for each in value] if isinstance(value, list) else value
