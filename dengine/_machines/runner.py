@@ -396,7 +396,8 @@ class Runner(MachineSet):
         if self.stuck == self.missing:
             advice = (
                 "run a version that has it, or keep it with formerly=, retired=True or "
-                "@NAME.was(VERSION); to roll back, first take a snapshot with the newer release"
+                "@NAME.was(VERSION); to roll back, first take a snapshot with the newest release "
+                "that any node runs"
             )
         return FormatError(f"{self.mismatch()}; the data is intact; {advice}")
 
