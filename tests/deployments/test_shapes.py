@@ -112,4 +112,4 @@ def test_renamed_class_or_a_shape_without_classes_lacks_nothing(tmp_path, monkey
     for announcement in (old.announcement(), without_classes):
         assert new.encode(announcement) == new.encode(new.announcement())
         new.machines.downgrade.record(2, announcement)
-        assert not (new.machines.downgrade.lost or new.machines.downgrade.older_nodes)
+        assert new.machines.downgrade.lost == new.machines.downgrade.older_nodes == set()

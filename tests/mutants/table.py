@@ -2470,4 +2470,14 @@ MUTANTS = {
         "Shared stores",
         ("tests/store/test_missing_files.py::test_restarted_helper_does_not_serve_an_older_store",),
     ),
+    1604: Mutant(
+        "a new field is known only by its name",
+        "State machines",
+        ("tests/deployments/test_shapes.py",),
+    ),
+    1605: Mutant(
+        "a new field is logged although old nodes reject it",
+        "State machines",
+        ("tests/deployments/test_shapes.py",),
+    ),
 }
