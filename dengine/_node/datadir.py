@@ -471,6 +471,9 @@ class Directory:
             used = time.thread_time()
             if isinstance(work, SnapshotWriter):  # a snapshot being loaded is already on disk
                 self._require_space(status.next_snapshot(driver))
+                if not self.files.stat("snapshot"):  # cleaners remove empty directories
+                    self.files.make_directory("snapshot")
+                    self.files.sync()
             while not self._closing and work.step():
                 # Use at most half a CPU, in short slices, so that requests are barely delayed.
                 time.sleep(time.thread_time() - used if self.serving else 0)

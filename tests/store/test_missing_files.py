@@ -52,6 +52,14 @@ def test_one_error_says_how_to_save_the_data(tmp_path, errors, pattern, snapshot
         assert dict(db.items()) == DATA
 
 
+def test_snapshot_recreates_its_empty_directory(tmp_path):
+    with dengine.open(tmp_path / "data") as db:
+        fill(db)
+        (tmp_path / "data/snapshot").rmdir()
+        restored = CliRunner().invoke(root, ["restore", db.snapshot(), str(tmp_path / "new")])
+    assert restored.exit_code == 0
+
+
 def test_idle_store_has_no_thread_and_notices_when_it_closes(tmp_path, errors):
     threads = set(threading.enumerate())
     with dengine.open(tmp_path) as db:
