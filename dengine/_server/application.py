@@ -17,7 +17,7 @@ from dengine._security.tokens import create_operator_token
 from dengine._server.http.admission import Admission
 from dengine._server.http.idempotency import TICK_MS, safe_timeouts
 from dengine._server.http.routes import Find, Routes
-from dengine._server.incidents import Origin, note_refusal
+from dengine._server.incidents import Origin, note_refusal, note_size
 from dengine._server.response_memory import response_memory
 from dengine._server.route_table import client_routes
 from dengine.config import Config, split_address
@@ -77,6 +77,7 @@ def http_server(
         find=find,
         memory=response_memory(),
         on_refusal=lambda code, *origin: note_refusal(code, Origin(*origin)),
+        on_large=lambda size, *origin: note_size(size, Origin(*origin)),
         default_policy=CONSISTENCIES.index(config.raft.read_consistency.default_consistency),
         request_timeout_us=http.request_timeout_ms * 1000,
         idle_timeout_ms=idle,

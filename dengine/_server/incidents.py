@@ -21,6 +21,7 @@ from dengine._system.logs import LogRateLimiter, with_count
 
 COSTLY_BYTES = 128 << 10  # of a request or a response
 COSTLY_KEYS = 100_000  # in a count
+MANY_DELETES = 100  # in a transaction, which is then logged like a deleted range
 MAX_CHARS = 200  # of a key or a query
 LINES_PER_MINUTE = 20  # of each kind, for all clients together
 RECENT_S = 60.0  # how long the status page shows a refusal
@@ -46,21 +47,31 @@ ranges: ContextVar[tuple[Request | None, str]] = ContextVar("range", default=(No
 
 
 def note_deletion(count: int, what: str = "") -> None:
-    """Log that the current request has deleted a range. Large ones are limited apart from small."""
+    """Log that the current request has deleted a range, or many keys.
+
+    Routine deletions should not hide a mistake, so each token and each order of magnitude has its
+    own limit, and only the same range counts as a repeat.
+    """
     if count and (request := current.get(None)):
-        kind = "deleted", len(str(count))
-        if times := due(kind, request.origin(), burst=5):
-            text = f"deleted {count:,} keys{what and f' {what}'}"
-            report(logging.INFO, request.origin(), text, times)
+        origin = request.origin()
+        kind = "deleted", origin.token, len(str(count))
+        if times := due(kind, origin, burst=5, detail=hash((what, origin.target))):
+            report(logging.INFO, origin, f"deleted {count:,} keys{what and f' {what}'}", times)
 
 
-def note_costly(count: int, unit: str = "") -> None:
-    """Log that the current request or its response had this many bytes, or else of `unit`."""
-    if (request := current.get(None)) and (times := due("costly", request.origin(), burst=1)):
-        amount = f"{count:,} {unit}" if unit else size(count)
+def note_size(count: int, origin: Origin | None = None) -> None:
+    """Log a request, by default the current one, if this size of it or its response is costly."""
+    if count > COSTLY_BYTES:
+        note_costly(size(count), origin)
+
+
+def note_costly(amount: str, origin: Origin | None = None) -> None:
+    if origin is None and (request := current.get(None)):
+        origin = request.origin()
         reader, keys = ranges.get()  # a task may inherit the context of an earlier request
-        text = f"costly request, {amount}" + (f" {keys}" if reader is request else "")
-        report(logging.INFO, request.origin(), text, times)
+        amount += f" {keys}" if reader is request else ""
+    if origin is not None and (times := due("costly", origin, burst=1)):
+        report(logging.INFO, origin, f"costly request, {amount}", times)
 
 
 def note_range(start: bytes, end: bytes | None) -> None:
@@ -95,13 +106,14 @@ def address_of(transport: BaseTransport) -> str:
     return str(peer[0]) if isinstance(peer, tuple) else ""
 
 
-def due(kind: Hashable, origin: Origin, burst: int) -> int | None:
+def due(kind: Hashable, origin: Origin, burst: int, detail: Hashable = None) -> int | None:
     """Count an occurrence. If a line is due, return how many it stands for."""
     now = time.monotonic()
     logged = logged_at.get(kind) or logged_at.setdefault(kind, deque(maxlen=LINES_PER_MINUTE))
     if len(logged) == LINES_PER_MINUTE and now < logged[0] + 60:
         return None
-    if times := by_client.due((kind, origin.method, origin.token, origin.address), burst=burst):
+    repeated = kind, origin.method, origin.token, origin.address, detail
+    if times := by_client.due(repeated, burst=burst):
         logged.append(now)
     return times
 

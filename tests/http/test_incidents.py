@@ -37,10 +37,10 @@ class Node:
         headers = {"Authorization": self.token(name)}
         return request(self.etcd, "POST", f"/v3/{path}", json.dumps(body).encode(), headers)
 
-    def line_of(self, name):
+    def line_of(self, name, words=""):
         def find():
             lines = self.node.log.read_text().splitlines()
-            return [each for each in lines if f"by the token '{name}'" in each]
+            return [each for each in lines if f"by the token '{name}'" in each and words in each]
 
         assert SECRET not in self.node.log.read_text()
         *_, last = eventually("a line names the token", find, WAIT_S)
@@ -77,6 +77,30 @@ def test_prefix_deleted_in_a_nested_transaction(node):
     assert node.line_of("nested").startswith(
         "deleted 3 keys with the prefix 'carts/\\n': POST '/txn'"
     )
+
+
+def test_routine_deletions_do_not_hide_another_prefix(node):
+    with node.client("nightly") as db:
+        for prefix in ["tmp/"] * 8 + ["invoices/"]:
+            fill(db, prefix)
+            db.delete_range(prefix=prefix)
+    assert node.line_of("nightly", "prefix=invoices%2F").startswith("deleted 3 keys")
+
+
+def test_clear(node):
+    with node.client("clearer") as db:
+        db.delete_range(start="a")
+        fill(db, "all/", incidents.MANY_DELETES)
+        db.clear()
+    assert node.line_of("clearer").startswith("deleted 100 keys such as 'all/0': POST '/txn'")
+
+
+def test_large_value(node):
+    with node.client("uploader") as writer, node.client("downloader") as reader:
+        writer.put("video", bytes(200 << 10))
+        reader.get("video")
+    for name, method in ("uploader", "PUT"), ("downloader", "GET"):
+        assert node.line_of(name).startswith(f"costly request, 200 KiB: {method} '/kv/video'")
 
 
 def test_range_deleted_on_the_etcd_port(node):
@@ -133,7 +157,7 @@ def test_runaway_writer_is_named_and_can_be_revoked(tmp_path):
             status = request(port, "PUT", f"/kv/ads/{number}", bytes(400_000), ads).status
             if status != 200 and cluster.health(1)["memory_full"]:
                 break
-        assert node.line_of("ads").startswith("refused with overloaded: PUT '/kv/ads/")
+        assert node.line_of("ads", "refused").startswith("refused with overloaded: PUT '/kv/ads/")
         new = request(health, "PUT", "/admin/tokens/new", b'{"rights": ["read"]}', node.admin)
         assert new.status == 503
         assert request(health, "DELETE", "/admin/tokens/ads", None, node.admin).status == 200

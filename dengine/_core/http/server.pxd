@@ -208,6 +208,7 @@ cdef class HttpServer:
     cdef object find            # see RequestReader
     cdef public object translate    # see put_translated; None for RFC 9457 problems
     cdef object on_refusal      # called with a code, method, token, address and path; or None
+    cdef object on_large        # the same, with a size in place of the code
     cdef object memory          # the node's ResponseMemory, or None
     cdef object names           # host names of this node, for the cross-site check
     cdef Guard guard            # None if access control is off

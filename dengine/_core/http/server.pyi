@@ -115,6 +115,7 @@ class HttpServer:
         find: Callable[[bytes, bytes, list[tuple[bytes, bytes]]], _Respond | None] | None = None,
         memory: object = None,
         on_refusal: Callable[[str, str, str, str, bytes], object] | None = None,
+        on_large: Callable[[int, str, str, str, bytes], object] | None = None,
         single_request: bool = False,
         default_policy: int = 0,
         request_timeout_us: int = 5_000_000,

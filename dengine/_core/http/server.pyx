@@ -699,6 +699,8 @@ cdef class Connection(RequestSink):
                 return refuse_expired(self, slot)
             if unlikely(slot.op == HANDLED):
                 return slot.writer.begin(server.tasks)
+            if unlikely(PyBytes_GET_SIZE(slot.command) > LARGE):
+                note_size(self, slot, PyBytes_GET_SIZE(slot.command))
             if PyBytes_AS_STRING(slot.command)[0] & KEYED:
                 slot.expires_ms = expires_ms(slot)
                 slot.deadline_us = self.deadline(slot)
@@ -848,6 +850,7 @@ cdef class Connection(RequestSink):
                 slot.hold = server.memory.share(<size_t>item, item.value_size)
             slot.large = large(item, revision)
             self.buffered += item.value_size
+            note_size(self, slot, item.value_size)
         elif unlikely(status == LEASE_GONE) and slot.fenced and slot.has_plus:
             problem = put_explained(out, slot.shape, status, PLUS_IN_LOCK)
         elif unlikely(status > CONFLICT) and (what := server.core.error_detail(status)):
@@ -994,10 +997,20 @@ cdef int note_problem(Connection connection, int problem, uint8_t kind, bytes ke
         return 0
     _, code = title(problem)
     if code in LIMIT_CODES and connection.transport is not None:
-        connection.server.on_refusal(
-            code, METHODS[kind], "" if caller is None else caller.name, address_of(connection),
-            b"" if key is None else b"/kv/" + key)
+        connection.server.on_refusal(code, *origin_of(connection, kind, key, caller))
     return 0
+
+
+cdef int note_size(Connection connection, Slot slot, size_t size) except -1:
+    """Report a large value that compiled code reads or writes."""
+    if size > LARGE and connection.server.on_large is not None and connection.transport is not None:
+        connection.server.on_large(size, *origin_of(connection, slot.kind, slot.key, slot.caller))
+    return 0
+
+
+cdef tuple origin_of(Connection connection, uint8_t kind, bytes key, Caller caller):
+    return (METHODS[kind], "" if caller is None else caller.name, address_of(connection),
+            b"" if key is None else b"/kv/" + key)
 
 
 cdef str address_of(Connection connection):
@@ -1060,7 +1073,7 @@ cdef class HttpServer:
             size_t max_value_bytes=1 << 20, size_t waiting_bytes=1 << 26,
             uint64_t late_ms=18000, uint64_t expires_after_ms=19500, uint32_t grace_ms=1000,
             object names=frozenset(), Guard guard=None, object trace=None, object memory=None,
-            object on_refusal=None):
+            object on_refusal=None, object on_large=None):
         cdef uint64_t sweep_ms = max(
             <uint64_t>10, min(<uint64_t>1000, header_timeout_ms // 8, idle_timeout_ms // 8))
         if guard is not None:                   # end watches soon after a token is revoked
@@ -1070,6 +1083,7 @@ cdef class HttpServer:
         self.find = find
         self.memory = memory
         self.on_refusal = on_refusal
+        self.on_large = on_large
         self.single_request = single_request
         self.handled = {}
         self.combined = Counter()

@@ -122,6 +122,7 @@ class Call:
         request, size = decode(message, data)
         self.hold(size)
         self.receiving = 0
+        incidents.note_size(len(data))
         if size > SMALL and usage.received - size > self.server.max_received:
             raise errors.too_many_requests()
         return request
@@ -154,8 +155,8 @@ class Call:
                         await asyncio.sleep(0)
                         await pace()
             self.stream.write(parts)
-            if size > incidents.COSTLY_BYTES and not self.endless:
-                incidents.note_costly(size)
+            if not self.endless:
+                incidents.note_size(size)
         except OversizedError:
             raise EtcdError(errors.EXHAUSTED, "grpc: the response exceeds 4 GiB") from None
         finally:

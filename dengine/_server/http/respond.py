@@ -58,8 +58,7 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
             await pace(0 if request.path.endswith(RENEWALS) else len(request.body))
             if writer.refuse_if_expired():
                 return None
-            if len(request.body) > incidents.COSTLY_BYTES:
-                incidents.note_costly(len(request.body))
+            incidents.note_size(len(request.body))
         while True:  # as in `Hold.run`, which would add two coroutines to every request
             if is_keyed and writer.is_late:
                 return writer.send_problem(Problem.PROPOSED_NOTHING)  # see idempotency.py
@@ -115,7 +114,7 @@ async def send_long(writer: ResponseWriter, response: Response) -> None:
         writer.finish(response)
     else:
         if len(response.body) > incidents.COSTLY_BYTES:
-            incidents.note_costly(len(response.body))
+            incidents.note_size(len(response.body))
         writer.write(head_of(writer, response, len(response.body)))
         await write_large(writer, response.body)
         writer.end(b"", response.status, response.code)
@@ -198,8 +197,8 @@ async def write_pieces(
             await memory.room(hold.size)
         if size > TINY_BYTES:
             await pace(0 if is_urgent else size)
-    if sent > incidents.COSTLY_BYTES and not is_urgent:
-        incidents.note_costly(sent)
+    if not is_urgent:
+        incidents.note_size(sent)
     return sent
 
 

@@ -79,7 +79,7 @@ class Transactions:
                 result = await read(self.engine, request, command, consistency)
             else:
                 result = await commit(self.engine, request, command)
-                if b"delete_range" in request.body:
+                if b'"delete' in request.body:
                     note_deletions(then if result.succeeded else otherwise, result.results)
                 if (size := results_size(result.results)) > SMALL_BYTES:
                     await pace(size)
@@ -158,7 +158,10 @@ class Deletions:
 
 
 def note_deletions(operations: Operations, results: list[Any] | None) -> None:
-    """Log the ranges that a branch of a transaction has deleted."""
+    """Log the ranges that a branch of a transaction has deleted, and many single keys."""
+    deletes = [each["delete"] for each in operations if "delete" in each]
+    if len(deletes) >= incidents.MANY_DELETES:
+        incidents.note_deletion(len(deletes), f"such as {incidents.quoted(deletes[0]['key'])}")
     for operation, result in zip(operations, results or (), strict=False):
         if (fields := operation.get("delete_range")) is not None:
             bounds = map(fields.get, ("prefix", "start", "end"))
