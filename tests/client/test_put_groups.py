@@ -60,6 +60,7 @@ async def busy_writer(*ports, **options):
         for _ in range(2):
             assert kinds(await write(client)) == {int}
         client._deadlines.current = Deadline(client._deadlines.current.header, inf, inf, inf)
+        client._latency.seconds = client._latency.shortest = 0.0  # or a busy machine forms no group
         client.groups()
         yield client
 
@@ -237,7 +238,6 @@ def test_put_of_a_lost_group_that_gets_no_slot_is_unknown(peer):
     async def main():
         async with writer_of(peer) as client:
             peer.fail = drop
-            client._latency.seconds = client._latency.shortest = 0.0
             client._loop_state().requests.limit = 0
             results = await write(client, timeout=1)
             assert kinds(results[:FIRST_GROUPED]) == {errors.OverloadedError}
