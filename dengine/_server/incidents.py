@@ -62,16 +62,18 @@ def note_deletion(count: int, what: str = "") -> None:
 def note_size(count: int, origin: Origin | None = None) -> None:
     """Log a request, by default the current one, if this size of it or its response is costly."""
     if count > COSTLY_BYTES:
-        note_costly(size(count), origin)
+        note_costly(count, origin=origin)
 
 
-def note_costly(amount: str, origin: Origin | None = None) -> None:
-    if origin is None and (request := current.get(None)):
-        origin = request.origin()
+def note_costly(count: int, unit: str = "", origin: Origin | None = None) -> None:
+    """Log that a request or its response had this many bytes, or else of `unit`."""
+    request = None if origin else current.get(None)
+    origin = request.origin() if request else origin
+    if origin and (times := due("costly", origin, burst=1)):
+        amount = f"{count:,} {unit}" if unit else size(count)
         reader, keys = ranges.get()  # a task may inherit the context of an earlier request
-        amount += f" {keys}" if reader is request else ""
-    if origin is not None and (times := due("costly", origin, burst=1)):
-        report(logging.INFO, origin, f"costly request, {amount}", times)
+        text = f"costly request, {amount}" + (f" {keys}" if request and reader is request else "")
+        report(logging.INFO, origin, text, times)
 
 
 def note_range(start: bytes, end: bytes | None) -> None:

@@ -164,7 +164,7 @@ async def count_response(key_range: Range, pin: Pin) -> bytes:
         else key_range.count(pin)
     )
     if number > incidents.COSTLY_KEYS:
-        incidents.note_costly(f"{number:,} keys counted")
+        incidents.note_costly(number, "keys counted")
     return msgspec.json.encode({"count": number, "revision": pin.revision})
 
 

@@ -113,8 +113,7 @@ async def send_long(writer: ResponseWriter, response: Response) -> None:
     elif writer.head_only:
         writer.finish(response)
     else:
-        if len(response.body) > incidents.COSTLY_BYTES:
-            incidents.note_size(len(response.body))
+        incidents.note_size(len(response.body))
         writer.write(head_of(writer, response, len(response.body)))
         await write_large(writer, response.body)
         writer.end(b"", response.status, response.code)
