@@ -322,6 +322,7 @@ async def pieces(files: Files, path: str) -> AsyncGenerator[bytes, None]:
     file = await asyncio.to_thread(open, path, "rb", opener=files.open)
     try:
         while piece := await asyncio.to_thread(file.read, PIECE):
+            await pace_small()  # many reads can end in one iteration
             yield piece
     finally:
         asyncio.get_running_loop().run_in_executor(None, file.close)
