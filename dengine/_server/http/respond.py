@@ -113,10 +113,12 @@ async def send_long(writer: ResponseWriter, response: Response) -> None:
     elif writer.head_only:
         writer.finish(response)
     else:
-        incidents.note_size(len(response.body))
         writer.write(head_of(writer, response, len(response.body)))
-        await write_large(writer, response.body)
-        writer.end(b"", response.status, response.code)
+        try:
+            await write_large(writer, response.body)
+            writer.end(b"", response.status, response.code)
+        finally:  # so that the client does not wait for it
+            incidents.note_size(len(response.body))
 
 
 async def write_large(writer: ResponseWriter, data: bytes) -> None:
