@@ -24,7 +24,7 @@ from dengine._server.route_table import CLIENT, HEALTH
 from tests.life.bursts import senders, shelf, table
 from tests.life.bursts.bystander import bystander
 from tests.life.bursts.table import GRPC, SOCKET, Burst, Data
-from tests.support.cluster import Cluster, connection_to, free_ports
+from tests.support.cluster import Cluster, connection_to, free_ports, request
 
 MAX_SILENCE_S = 0.1
 MAX_RENEWAL_S = 1.0
@@ -106,6 +106,8 @@ class Target(Cluster):
                 db.txn([], [{"put": {"key": key, "value": "v", "lease": lease}} for key in keys])
             db.update({"medium": table.MEDIUM, "large": table.LARGE})
         self.data = Data(lease, others, 0)
+        health = self.nodes[self.wait_leader()].health
+        assert request(health, "POST", "/admin/snapshot", timeout=60).status == 200  # to download
 
     def grant(self, count: int) -> list[int]:
         """Return new leases that nobody renews."""
