@@ -21,7 +21,7 @@ INCLUDED = re.compile(
     r"""dengine/(py\.typed | (
     __init__ | __main__ | _connect | _digest | errors | version
     | (_api | _model | _recipes | _values | cache | client | contrib | typed)/.*
-    | _machines/(__init__ | base | serialization | sources)
+    | _machines/(__init__ | base | serialization | shapes | sources)
     | _security/(__init__ | tokens)
     | _system/(__init__ | backend | clock | fork_hooks | readiness | stdio | threads | tls_errors
                | unix)
