@@ -112,10 +112,12 @@ path = sys.argv[1] + "/store"
 with dengine.open(path, strategy="MemFirst") as store:
     store["k"] = "v"
     os.rename(path + "/snapshot", path + "/moved")
+    open(path + "/snapshot", "w").close()       # or the directory would be created again
     try:
         store.snapshot()
         sys.exit("the snapshot did not fail")
     except StorageError:
+        os.remove(path + "/snapshot")
         os.rename(path + "/moved", path + "/snapshot")
     for _ in range(2500):
         try:
