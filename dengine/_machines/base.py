@@ -382,14 +382,10 @@ class Method:
         New fields are still logged unless those programs would reject them, as defaults can change.
         """
         known = [value for position, value in enumerate(decoded) if str(position) not in unknown]
-        complete = self.pack(known)
-        try:
-            data = DECODER.decode(complete)
-        except TypeError:  # it has a record as the key of a dict
-            return complete
+        data = DECODER.decode(complete := self.pack(known))
         shapes.remove_class_fields(Part(data, tuple(known), hints=[self.kinds]), unknown)
+        reduced = ENCODER.encode(shapes.stripped(data, unknown))
         with suppress(msgspec.ValidationError):
-            reduced = ENCODER.encode(shapes.stripped(data, unknown))
             if tuple(self.decode_arguments(reduced)) == tuple(decoded):
                 return reduced if self.is_strict else complete
         raise ValueError("not all nodes run a program that has the new arguments or fields yet")
