@@ -46,16 +46,16 @@ current: ContextVar[Request] = ContextVar("request")  # that this task is servin
 ranges: ContextVar[tuple[Request | None, str]] = ContextVar("range", default=(None, ""))
 
 
-def note_deletion(count: int, what: str = "") -> None:
+def note_deletion(count: int, what: str = "", is_range: bool = True) -> None:
     """Log that the current request has deleted a range, or many keys.
 
-    Routine deletions should not hide a mistake, so each token and each order of magnitude has its
-    own limit, and only the same range counts as a repeat.
+    Routine deletions should not hide a mistake, so each order of magnitude has its own limit, and
+    another range does not count as a repeat.
     """
     if count and (request := current.get(None)):
         origin = request.origin()
-        kind = "deleted", origin.token, len(str(count))
-        if times := due(kind, origin, burst=5, detail=hash((what, origin.target))):
+        kind = "deleted", len(str(count))
+        if times := due(kind, origin, burst=5, detail=is_range and hash((what, origin.target))):
             report(logging.INFO, origin, f"deleted {count:,} keys{what and f' {what}'}", times)
 
 

@@ -122,7 +122,8 @@ class Call:
         request, size = decode(message, data)
         self.hold(size)
         self.receiving = 0
-        incidents.note_size(len(data))
+        if len(data) > SMALL:  # which spares most requests the call
+            incidents.note_size(len(data))
         if size > SMALL and usage.received - size > self.server.max_received:
             raise errors.too_many_requests()
         return request
