@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from dengine._machines.shapes import SEPARATOR, lacks
+from dengine._machines.shapes import SEPARATOR, lacking
 from dengine._machines.versions import Announcement, Versions, is_command_key, runnable_commands
 
 if TYPE_CHECKING:
@@ -124,10 +124,19 @@ def parts_of(shapes: Iterable[tuple[str, Iterable[object]]]) -> set[Part]:
 
 def missing(parts: set[Part], present: set[Part]) -> set[Part]:
     """Return those of `parts` that the program with the parts `present` lacks."""
+    shapes = shapes_in(present)
+    return {
+        (key, part)
+        for key, shape in shapes_in(parts).items()
+        for part in lacking(shapes[key], shape)
+    }
+
+
+def shapes_in(parts: set[Part]) -> defaultdict[str, set[str]]:
     shapes: defaultdict[str, set[str]] = defaultdict(set)
-    for key, part in present:
+    for key, part in parts:
         shapes[key].add(part)
-    return {(key, part) for key, part in parts if lacks(shapes[key], part)}
+    return shapes
 
 
 def describe(parts: set[Part]) -> str:

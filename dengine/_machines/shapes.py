@@ -1,8 +1,8 @@
 """The fields of a command's arguments, by class, and how to leave out those that a peer lacks.
 
 A command's *shape* lists argument positions, field names, and since release 0.9, CLASS::FIELD.
-Names alone would miss a new field that has the name of one in another class. Classes alone would
-take a renamed one for new, so CLASS::FIELD is compared only with a shape that has CLASS::.
+Names alone would miss a new field that has the name of one in another class. A class that only one
+of two shapes has may have been renamed, so it is compared with the classes that only the other has.
 """
 
 from __future__ import annotations
@@ -45,10 +45,23 @@ def without_classes(shape: Iterable[int | str]) -> list[int | str]:
     return [part for part in shape if SEPARATOR not in str(part)]
 
 
-def lacks(shape: Collection[object], part: str) -> bool:
-    """Return whether the program with this shape lacks a part of another."""
-    name, separator, _ = part.partition(SEPARATOR)
-    return part not in shape and (not separator or name + separator in shape)
+def lacking(shape: Collection[object], other: Collection[str]) -> set[str]:
+    """Return the parts of the shape `other` that the program with `shape` lacks."""
+    classes = classes_in(shape)
+    former_names = classes - classes_in(other)
+
+    def is_lacking(part: str) -> bool:
+        name, separator, field = part.partition(SEPARATOR)
+        if not separator or name in classes:
+            return part not in shape
+        candidates = [each + SEPARATOR + field for each in former_names]
+        return bool(candidates) and not any(each in shape for each in candidates)
+
+    return set(filter(is_lacking, other))
+
+
+def classes_in(shape: Iterable[object]) -> set[str]:
+    return {part.removesuffix(SEPARATOR) for part in map(str, shape) if part.endswith(SEPARATOR)}
 
 
 def rejects_unknown_fields(kind: object) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from dengine._machines.base import ENCODER, Method
-from dengine._machines.shapes import lacks, without_classes
+from dengine._machines.shapes import lacking, without_classes
 
 ANNOUNCE = b"@announce"  # internal command: node, result of its `Versions.announcement`
 SOURCE = "@source"
@@ -94,9 +94,7 @@ class Versions:
             for each in (method, *method.older.values()):
                 key = key_of(machine, name, each.version)
                 shapes = [{*peer.get(key.decode(), each.shape)} for peer in announced]
-                unknown[key] = {
-                    part for shape in shapes for part in each.shape if lacks(shape, part)
-                }
+                unknown[key] = {part for shape in shapes for part in lacking(shape, each.shape)}
         self.unknown = unknown  # first, as other threads use it for the keys in `agreed`
         self.agreed = agreed
         return agreed

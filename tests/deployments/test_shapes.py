@@ -94,6 +94,19 @@ def test_new_field_with_the_name_of_an_old_one(tmp_path, line, order, lines):
     assert not new.machines.downgrade.unsupported(old.announcement())
 
 
+@pytest.mark.parametrize("line", CLASSES)
+def test_new_field_of_a_renamed_class(tmp_path, line):
+    old = Program(tmp_path, line, "dataclass")
+    before = old.encode(old.announcement())
+    new = Program(tmp_path, line, "dataclass", has_note=True, name="Item")
+    if line != "array":  # whose tag is the name of its class
+        assert old.method.decode(new.encode(old.announcement())) == old.method.decode(before)
+    with pytest.raises(RequestError, match="not all nodes run a program that has"):
+        new.encode(old.announcement(), ", note='new'")
+    assert old.machines.downgrade.unsupported(new.announcement())
+    assert not new.machines.downgrade.unsupported(old.announcement())
+
+
 def test_default_is_logged_if_the_old_release_ignores_it(tmp_path):
     old = Program(tmp_path, "dataclass", "dataclass")
     new = Program(tmp_path, "dataclass", "dataclass", has_note=True)
