@@ -386,7 +386,8 @@ class Method:
         shapes.remove_class_fields(Part(data, tuple(known), hints=[self.kinds]), unknown)
         reduced = ENCODER.encode(shapes.stripped(data, unknown))
         with suppress(msgspec.ValidationError):
-            if tuple(self.decode_arguments(reduced)) == tuple(decoded):
+            restored = tuple(self.decode_arguments(reduced))
+            if restored == tuple(decoded) or self.pack(restored) == self.pack(decoded):  # for NaN
                 return reduced if self.is_strict else complete
         raise ValueError("not all nodes run a program that has the new arguments or fields yet")
 

@@ -1,5 +1,7 @@
 """During a rollout, a new field is noticed wherever it is, and old nodes can decode every call."""
 
+import math
+
 import pytest
 
 from dengine._machines.state import MachineSet
@@ -105,6 +107,21 @@ def test_new_field_of_a_renamed_class(tmp_path, line):
         new.encode(old.announcement(), ", note='new'")
     assert old.machines.downgrade.unsupported(new.announcement())
     assert not new.machines.downgrade.unsupported(old.announcement())
+
+
+def test_nan_is_not_taken_for_a_new_value(tmp_path):
+    source = SOURCE.format(
+        line="class Line:", note="", order=CLASSES["dataclass"].format("Order"), lines="list[float]"
+    )
+    old = MachineSet(instances(Release(source), tmp_path))
+    source = source.replace("list[float]", "list[float]\n    price: float = 0.0")
+    new = MachineSet(instances(Release(source), tmp_path))
+    new.versions.record(2, old.versions.announcement())
+    new.versions.agree(1, [1, 2])
+    method, unknown = new.method("seats", "place"), new.versions.unknown[KEY]
+    assert method.encode([{"note": "", "lines": [math.nan]}], {}, unknown)
+    with pytest.raises(RequestError, match="not all nodes run a program that has"):
+        method.encode([{"note": "", "lines": [], "price": math.nan}], {}, unknown)
 
 
 def test_default_is_logged_if_the_old_release_ignores_it(tmp_path):
