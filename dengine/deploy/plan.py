@@ -224,7 +224,7 @@ class Plan:
                     "use a comma-separated list of host names or IP addresses, without ports",
                 )
         if not re.fullmatch(r"[\w./:@-]+", self.image):
-            raise invalid("--image", self.image, "use an image name such as dengine:0.8.0")
+            raise invalid("--image", self.image, f"use an image name such as dengine:{VERSION}")
         for flag, path in (("--data", self.data), ("DIR", os.path.abspath(self.directory))):
             if not path.isprintable():
                 raise invalid(flag, repr(path), "the path must not contain control characters")
