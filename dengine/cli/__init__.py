@@ -14,6 +14,7 @@ from dengine._model.without_core import unavailable
 from dengine.cli.arguments import Group
 from dengine.cli.credentials import add_credential_options
 from dengine.cli.output import print_error, status_of
+from dengine.version import VERSION
 
 # Command name -> its module and summary. Modules are imported on demand, so that `serve` does not
 # load rich, and `--help` loads none of them.
@@ -169,9 +170,4 @@ def root() -> None:
 @root.command()
 def version() -> None:
     """Print the version."""
-    from importlib import metadata
-
-    try:
-        click.echo(f"dengine {metadata.version('dengine')}")
-    except metadata.PackageNotFoundError:
-        click.echo("dengine (source checkout, not installed)")
+    click.echo(f"dengine {VERSION}")

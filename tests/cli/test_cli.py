@@ -21,6 +21,7 @@ from dengine._system import logs
 from dengine.cli import kv, root
 from dengine.client._connection import RAFT
 from dengine.config import _schema
+from dengine.version import VERSION
 from tests.cli.invoke import dengine
 from tests.support.cluster import free_ports
 from tests.support.fake_node import Handler, Peer, drop, hang
@@ -300,8 +301,7 @@ def test_config_check_says_that_a_longer_retention_lowers_the_write_rate(monkeyp
 
 
 def test_version():
-    assert dengine("version").output.startswith("dengine")
-    assert dengine("--version").output == dengine("version").output
+    assert dengine("--version").output == dengine("version").output == f"dengine {VERSION}\n"
 
 
 # ------------------------------------------------------------------------------ serve, cluster
