@@ -16,10 +16,12 @@ pytestmark = pytest.mark.long
 HOLDING = """
 import os
 from dengine._system import pacing
+def is_held(queue):
+    return os.path.exists("hold-small" if queue.resumed > 100 else "hold")
 def must_wait(self, loop, queue, must_wait=pacing.Iteration.must_wait):
-    return must_wait(self, loop, queue) or (queue is self.large and os.path.exists("hold"))
+    return must_wait(self, loop, queue) or is_held(queue)
 def resume(self, resume=pacing.Queue.resume):
-    if not os.path.exists("hold") or self.resumed > 100:
+    if not is_held(self):
         return resume(self)
     if self.waiters:
         open("waiting", "w").close()
@@ -54,6 +56,22 @@ def test_write_on_the_socket_does_not_overtake_a_read(tmp_path):
             cluster.release()
             assert (await read).results == [LARGE.encode()]
             assert await write == (await read).revision + 1
+
+    with Holding(tmp_path, 1) as cluster:
+        run(main())
+
+
+def test_status_on_the_socket_waits_only_in_the_queue_of_small_requests(tmp_path):
+    async def main():
+        async with dengine.Engine.open(cluster.nodes[1].data, shared=True) as engine:
+            for call in (engine.members, lambda: asyncio.to_thread(engine.status)):
+                cluster.hold()
+                before = await call()
+                (hold_small := cluster.nodes[1].directory / "hold-small").touch()
+                waiting = asyncio.ensure_future(call())
+                assert not (await asyncio.wait([waiting], timeout=0.2))[0]
+                hold_small.unlink()
+                assert len(await waiting) == len(before)
 
     with Holding(tmp_path, 1) as cluster:
         run(main())

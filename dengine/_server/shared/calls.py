@@ -23,7 +23,7 @@ from dengine._model.types import MAX_PAGE_ITEMS, Event
 from dengine._recipes.transact import RevisionGoneError
 from dengine._server.response_memory import Backlog
 from dengine._shared.handshake import OPTIONAL_PIN
-from dengine._system.pacing import SMALL_BYTES, must_wait, pace
+from dengine._system.pacing import SMALL_BYTES, must_wait, pace, pace_small
 from dengine.errors import Error, RequestError
 
 if TYPE_CHECKING:
@@ -259,10 +259,12 @@ class Calls:
     def do_role(self, _: Call) -> tuple[int, bool]:
         return self.node.driver.core.raft.leader, self.node.is_primary()
 
-    def do_status(self, _: Call) -> CoreStatus:
+    async def do_status(self, _: Call) -> CoreStatus:
+        await pace_small()
         return status.report(self.node.driver)
 
-    def do_overview(self, _: Call) -> dict[str, object]:
+    async def do_overview(self, _: Call) -> dict[str, object]:
+        await pace_small()
         return {**self.node.overview(), "cluster_name": self.node.config.cluster.name}
 
     async def do_snapshot(self, _: Call) -> str:
