@@ -371,9 +371,13 @@ def test_transfer_restarts_if_the_new_leader_has_a_different_snapshot(make):
     c.run_for(SECOND)
     c.boot(node)
     assert c.run_until(lambda: received(c, node), 10 * SECOND)
-    c.ask_hand_over(leader)
+    c.kill(leader)  # a transfer of leadership would take longer than the rest of the snapshot
+    assert c.run_until(lambda: c.leader() >= 0, 10 * SECOND)
+    c.boot(leader)
     converge(c)
     assert c.nodes[node].driver.core.transfer.installed == 1
+    size = len(c.nodes[node].disk.read(f"{SNAPSHOTS}/{c.snapshots(node)[-1]}"))
+    assert received(c, node) > size, "the first transfer was abandoned"
 
 
 def test_stale_snapshot_offer_does_not_roll_back_a_node(make):
