@@ -246,6 +246,7 @@ def test_others_are_served_between_the_requests_of_a_long_pipeline() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.timing
 def test_slow_reader_gets_the_whole_response() -> None:
     """Reading takes several times the idle timeout."""
 
