@@ -395,6 +395,33 @@ class Canonical(ByName):
         return None
 
 
+class Acyclic(Canonical):
+    """Canonical for data without cycles. Raises ValueError if a record contains itself.
+
+    Pickle notices only a list or dict that does. It would write the record again and again until
+    the stack is full, which takes thousands of copies since Python 3.14.
+    """
+
+    @cached_property
+    def unfinished(self) -> set[int]:
+        """The ids of the records that are being written."""
+        return set()
+
+    def reducer_override(self, value: Any) -> Any:
+        reduced = super().reducer_override(value)
+        if reduced is NotImplemented or reduced[0] is not record:
+            return reduced
+        if id(value) in self.unfinished:
+            raise ValueError("a record contains itself")
+        self.unfinished.add(id(value))
+        return *reduced, None, self.finish(value)
+
+    def finish(self, value: object) -> Iterator[object]:
+        """Yield the record's list items: none. Pickle asks for them after writing its fields."""
+        self.unfinished.remove(id(value))
+        yield from ()
+
+
 class Numbered(Canonical):
     """Canonical for data with cycles: a mutable object is written once, and then as its number."""
 
@@ -518,7 +545,7 @@ def loses_ordered_keys(data: bytes) -> bool:
 
 def canonical(value: object) -> bytes:
     out = io.BytesIO()
-    pickler = Canonical(out, PROTOCOL)
+    pickler = Acyclic(out, PROTOCOL)
     pickler.fast = True  # no memo: it depends on the identity of objects
     pickler.dump(value)
     return out.getvalue()

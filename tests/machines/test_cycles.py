@@ -12,7 +12,7 @@ import msgspec
 import pydantic
 import pytest
 
-from dengine._machines.serialization import DIGEST, dumps, loads
+from dengine._machines.serialization import DIGEST, canonical, dumps, loads
 
 
 @dataclass
@@ -98,6 +98,20 @@ def test_record_as_a_key_inside_its_own_cycle():
     node.parent = {node: 1}
     loaded = loads(dumps({"node": node}))["node"]
     assert loaded.parent[loaded] == 1
+
+
+def test_cycle_of_records_is_noticed_at_once():
+    """Pickle alone would write the records hundreds of times, or thousands since Python 3.14."""
+    first = Folder("first")
+    first.parent = Folder("second", first)
+    with pytest.raises(ValueError, match="a record contains itself"):
+        canonical(first)
+
+
+def test_record_that_occurs_twice_is_no_cycle():
+    shared = Folder("shared")
+    twice = Folder("root", shared, [shared])
+    assert canonical(twice) == canonical(Folder("root", Folder("shared"), [Folder("shared")]))
 
 
 @dataclass(unsafe_hash=True)
