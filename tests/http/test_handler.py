@@ -199,6 +199,7 @@ def test_stalled_reader_is_disconnected() -> None:
     serving(test, idle_timeout_ms=60_000, stalled_timeout_ms=100)
 
 
+@pytest.mark.timing
 def test_silent_stream_does_not_time_out() -> None:
     async def test(server: Server) -> None:
         stream = Stream(endless=True)

@@ -266,6 +266,7 @@ def test_slow_reader_gets_the_whole_response() -> None:
     serving(test, idle_timeout_ms=200)
 
 
+@pytest.mark.timing
 def test_client_that_never_reads_is_dropped() -> None:
     async def test(server: Server) -> None:
         server.driver.put(b"big", b"\x01" * (1 << 20))

@@ -48,6 +48,7 @@ def test_too_many_connections() -> None:
     "data",
     [b"G", b"GET /kv/a HTTP/1.1\r\nHost", request(b"PUT", b"/kv/k", b"Content-Length: 3") + b"x"],
 )
+@pytest.mark.timing
 def test_slow_client(data: bytes) -> None:
     async def test(server: Server) -> None:
         async with server.client() as client:
@@ -134,6 +135,7 @@ def test_rejected_head_request_has_no_response_body() -> None:
     serving(test)
 
 
+@pytest.mark.timing
 def test_idle_connection_is_closed() -> None:
     async def test(server: Server) -> None:
         async with server.client() as client:
