@@ -7,10 +7,11 @@ Meanwhile the data grows by 400 MiB again and again, which is then deleted or ex
 the nodes must return memory and disk space. Usage is sampled in between, while the data is small.
 
 The peaks of memory, disk space and descriptors in the last third of the run must be those of the
-second third. The first third is for logs and histories to fill, which takes several minutes.
+second third, and so must the lowest memory. The first third is for logs and histories to fill,
+which takes several minutes.
 
-Run it on an idle machine. Peaks include memory that is free but not yet returned, so they vary with
-timing. The lowest memory of each third is printed too: a leak raises both.
+A leak shows first in the lowest memory. The peak has a wider margin, because the largest values
+briefly add about 50 MiB, and the samples of a third may miss that moment.
 """
 
 import argparse
@@ -43,7 +44,12 @@ BULK_SIZES = (1024, 65_536, 4096)  # the size of its values, in successive cycle
 SETTLE_S = 15  # for the last snapshots after a deletion
 SMALL_S = 60  # how long the data stays small in each cycle
 GROWTH = 1.05
-SLACK = {"memory MiB": 8, "disk MiB": 64, "descriptors": 8}  # 64 MiB are one segment of the log
+SLACK = {
+    "lowest MiB": 8,
+    "memory MiB": 32,
+    "disk MiB": 64,  # one segment of the log
+    "descriptors": 8,
+}
 
 
 class Callers:
@@ -95,10 +101,10 @@ def usage(pids, directory):
     }
 
 
-def growing(peaks):
+def growing(figures):
     return [
         f"{name}: {kind} grew from {before} to {after}"
-        for (name, kind), (_, before, after) in peaks.items()
+        for (name, kind), (_, before, after) in figures.items()
         if after > before * GROWTH + SLACK[kind]
     ]
 
@@ -144,7 +150,8 @@ def sample(users, callers, seconds, resize):
     while (third := int(3 * (time.monotonic() - began) / seconds)) < 3:
         for name, user in users.items():
             used = usage(*user)
-            lowest[name][third] = min(lowest[name][third], used["memory MiB"])
+            least = lowest[name, "lowest MiB"]
+            least[third] = min(least[third], used["memory MiB"])
             for kind, value in used.items():
                 peaks[name, kind][third] = max(peaks[name, kind][third], value)
         for failed in wait(callers, SAMPLE_S, FIRST_EXCEPTION).done:
@@ -154,7 +161,7 @@ def sample(users, callers, seconds, resize):
             cycles += 1
             time.sleep(SETTLE_S)
             small_since = time.monotonic()
-    return peaks, lowest, cycles
+    return peaks | lowest, cycles
 
 
 def campaign(root, seconds):
@@ -187,7 +194,7 @@ def campaign(root, seconds):
             grow_and_shrink(stores["shared"], [users["helper"]], cycle)
 
         callers = [*itertools.chain(*running.values())]
-        peaks, lowest, cycles = sample(users, callers, seconds, resize)
+        figures, cycles = sample(users, callers, seconds, resize)
         stop.set()
         result = {"minutes": seconds / 60, "cycles": cycles}
         for name, db in stores.items():
@@ -196,9 +203,8 @@ def campaign(root, seconds):
             mirrors[name].wait(db.put("value/1", "last"), timeout=WAIT_S)
             assert dict(mirrors[name].items()) == dict(db.items("value/1"))
             result[name] = {"values": writes, "locks": free + sum(locks), "watches": watches}
-    result |= {" ".join(key): values for key, values in peaks.items()}
-    result |= {f"{name} lowest MiB": values for name, values in lowest.items()}
-    return result | {"violations": growing(peaks)}
+    result |= {" ".join(key): values for key, values in figures.items()}
+    return result | {"violations": growing(figures)}
 
 
 def main():
