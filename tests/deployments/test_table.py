@@ -10,10 +10,6 @@ from tests.deployments.cells import DEPLOYMENTS, RELOAD, Callers, Outcome, deplo
 from tests.deployments.changes import CHANGES
 from tests.deployments.nodes import IDS, Servers, running
 
-# These nodes redial every 10 ms. If asyncio's server accepts a connection in the iteration in which
-# it is closed, it leaves that connection to the garbage collector.
-pytestmark = pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")
-
 QUICK = {
     ("add struct field", "one back", True),
     ("add unused machine", "canary", True),
