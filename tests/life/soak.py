@@ -10,8 +10,8 @@ The peaks of memory, disk space and descriptors in the last third of the run mus
 second third, and so must the lowest memory. The first third is for logs and histories to fill,
 which takes several minutes.
 
-A leak shows first in the lowest memory. The peak has a wider margin, because the largest values
-briefly add about 50 MiB, and the samples of a third may miss that moment.
+Run it on an idle machine. Peaks vary with timing, because the largest values briefly add about
+50 MiB, and the samples of a third may miss that moment. A leak raises the lowest memory too.
 """
 
 import argparse
@@ -46,7 +46,7 @@ SMALL_S = 60  # how long the data stays small in each cycle
 GROWTH = 1.05
 SLACK = {
     "lowest MiB": 8,
-    "memory MiB": 32,
+    "memory MiB": 8,
     "disk MiB": 64,  # one segment of the log
     "descriptors": 8,
 }

@@ -77,7 +77,10 @@ def test_soak(tmp_path: Path) -> None:
     peaks = {("a", "descriptors"): [20, 40, 60], ("b", "descriptors"): [20, 40, 41]}
     assert soak.growing(peaks) == ["a: descriptors grew from 40 to 60"]
     memory = {("a", "memory MiB"): [117, 117, 135], ("a", "lowest MiB"): [24, 70, 82]}
-    assert soak.growing(memory) == ["a: lowest MiB grew from 70 to 82"]
+    assert soak.growing(memory) == [
+        "a: memory MiB grew from 117 to 135",
+        "a: lowest MiB grew from 70 to 82",
+    ]
 
 
 def test_users_of_leases_locks_and_watches(tmp_path: Path) -> None:
