@@ -62,9 +62,10 @@ def test_recover(site):
     site.form()
     site.write(1)
     site.down(*ALL)
-    site.recover(1)
-    site.up(1)
-    site.add(2, 3)
+    best, *others = site.survivors()
+    site.recover(best)
+    site.up(best)
+    site.add(*others)
 
 
 def test_restoring_on_machines_and_in_containers(site):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 import shutil
 import socket
 import threading
@@ -184,6 +185,19 @@ class Site(versions.Mixed):
     def restore(self, i: int, file: Path) -> None:
         self.empty(i)
         self.run("restore", file, self.data(i), "--node-id", i)
+
+    def survivors(self) -> list[int]:
+        """Return the stopped nodes in order of their reports, the one to recover from first.
+
+        Any node may lack the last acknowledged write, even the leader: two followers suffice.
+        """
+
+        def term_and_entry(i: int) -> tuple[int, int]:
+            report = self.run("recover", self.data(i))
+            [(entry, term)] = re.findall(r"ends at entry (\d+) \(term (\d+)\)", report)
+            return int(term), int(entry)
+
+        return sorted(ALL, key=term_and_entry, reverse=True)
 
     def recover(self, i: int) -> None:
         self.down(i)

@@ -398,15 +398,15 @@ def restore_other_cluster(site, other):
 @slip
 def recover_twice(site):
     """Of two recovered survivors, only the first serves."""
-    site.wait_caught_up(1)
     site.down(*ALL)
-    site.recover(1)
-    site.recover(2)
-    site.up(1)
-    site.write(1)
-    site.up(2)
-    site.is_refused(2, "is running in another cluster")
-    site.add(2, 3)
+    first, second, third = site.survivors()
+    site.recover(first)
+    site.recover(second)
+    site.up(first)
+    site.write(first)
+    site.up(second)
+    site.is_refused(second, "is running in another cluster")
+    site.add(second, third)
 
 
 @slip
@@ -437,12 +437,12 @@ def recover_old_copy(site):
 @slip
 def recover_other_cluster(site, other):
     """Adding a foreign node afterwards is refused and undone."""
-    site.wait_caught_up(1)
     site.down(*ALL)
-    site.recover(1)
-    site.up(1)
-    site.member("add", 3, other.address(3), status=1, says=UNIDENTIFIED)
-    site.add(2, 3)
+    best, second, third = site.survivors()
+    site.recover(best)
+    site.up(best)
+    site.member("add", third, other.address(third), status=1, says=UNIDENTIFIED)
+    site.add(second, third)
 
 
 @slip
