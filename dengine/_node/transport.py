@@ -1,7 +1,8 @@
 """Accepts and dials connections, with TLS if it is configured.
 
 The listener detects whether a connection uses TLS, and limits the duration and the number of
-concurrent handshakes. Without TLS, the event loop's own server is used.
+concurrent handshakes. Without TLS, uvloop's own server is used, but not that of the standard event
+loop, which leaves a connection open if it is closed just after accepting it.
 """
 
 from __future__ import annotations
@@ -14,6 +15,8 @@ import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypedDict, TypeVar
+
+import uvloop
 
 from dengine._node.resolver import connect
 from dengine._system.logs import LogRateLimiter, with_count
@@ -65,20 +68,21 @@ async def listen(
     """Listen on `port`. If `peers` is true, it serves other nodes, which need a certificate. With
     `http2`, TLS also offers that protocol."""
     loop = asyncio.get_running_loop()
-    if identity is None:
+    is_uvloop = isinstance(loop, uvloop.Loop)
+    if identity is None and is_uvloop:
         return await loop.create_server(factory, sock=port, backlog=backlog)
     return Listener(loop, port, factory, identity, peers, backlog, http2)
 
 
 class Listener:
-    """Accepts connections on a TLS port."""
+    """Accepts connections on a port, with TLS if it has an identity."""
 
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
         port: socket.socket,
         factory: Factory,
-        identity: Identity,
+        identity: Identity | None,
         peers: bool,
         backlog: int,
         http2: bool = False,
@@ -132,7 +136,9 @@ class Listener:
             self._loop.add_reader(self._port, self._accept)
 
     def _on_handshake_done(self, task: asyncio.Task[None]) -> None:
-        self._handshakes.pop(task, None)
+        connection = self._handshakes.pop(task)
+        if task.cancelled():  # before it started
+            connection.close()
 
     async def _handshake(self, connection: socket.socket, host: str) -> None:
         """Perform the handshake. The protocol is created first, so that its timeouts start now."""
@@ -142,15 +148,17 @@ class Listener:
             async with asyncio.timeout(HANDSHAKE_S):
                 connection.setblocking(False)
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                context = await self._context(connection)
-                if context is None and not self._identity.mixed:
-                    self._refuse(connection, host)
-                    protocol.connection_lost(None)
-                    return
-                if not self._peers:
-                    await pace_small()
-                    charge(HANDSHAKE_COST_S)
-                spare = connection.dup()
+                context = None
+                if self._identity is not None:
+                    context = await self._context(connection, self._identity)
+                    if context is None and not self._identity.mixed:
+                        self._refuse(connection, host)
+                        protocol.connection_lost(None)
+                        return
+                    if not self._peers:
+                        await pace_small()
+                        charge(HANDSHAKE_COST_S)
+                    spare = connection.dup()
                 await self._loop.connect_accepted_socket(
                     lambda: protocol,
                     connection,
@@ -180,7 +188,9 @@ class Listener:
                 while await self._loop.sock_recv(connection, 1 << 16):
                     pass
 
-    async def _context(self, connection: socket.socket) -> ssl.SSLContext | None:
+    async def _context(
+        self, connection: socket.socket, identity: Identity
+    ) -> ssl.SSLContext | None:
         """Return the TLS context for the connection, or None if it is plaintext."""
         readable = self._loop.create_future()
         self._loop.add_reader(connection, wake, readable)
@@ -190,7 +200,7 @@ class Listener:
             self._loop.remove_reader(connection)
         if connection.recv(1, socket.MSG_PEEK) not in (HELLO, b""):
             return None
-        contexts = self._identity.contexts
+        contexts = identity.contexts
         if self._peers:
             return contexts.peers
         return contexts.http2 if self._http2 else contexts.clients

@@ -1,14 +1,17 @@
 """A node inside an uncooperative application: stopped loops, failing log handlers, slow DNS."""
 
 import asyncio
+import gc
 import logging
 import os
 import socket
 import threading
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
+import uvloop
 
 import dengine
 from dengine import Engine, Store
@@ -34,6 +37,40 @@ def test_all_tasks_are_cancelled_while_the_engine_closes(tmp_path: Path) -> None
     asyncio.run(main())
     with dengine.open(tmp_path / "n") as store:
         assert store["k"] == b"v"
+
+
+@pytest.mark.parametrize("iterations", range(10))
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
+def test_close_ends_connections_that_are_just_being_accepted(tmp_path, new_loop, iterations):
+    """Clients connect in each loop iteration from before the close until after it."""
+    node = Cluster(tmp_path).nodes[2]
+
+    async def close_soon(engine: Engine) -> None:
+        for _ in range(4):
+            await asyncio.sleep(0)
+        await engine.close()
+
+    async def main() -> None:
+        engine = Engine.open(node.config, loop="current", health_port=node.health)
+        await engine.start()
+        closing = asyncio.ensure_future(close_soon(engine))
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        for port in (node.raft, node.health):
+            with suppress(ConnectionRefusedError):
+                clients.append(stack.enter_context(socket.create_connection(("127.0.0.1", port))))
+        await closing
+
+    clients: list[socket.socket] = []
+    with ExitStack() as stack:
+        gc.disable()  # a collection would close what the node has left open
+        stack.callback(gc.enable)
+        with asyncio.Runner(loop_factory=new_loop) as runner:
+            runner.run(main())
+        for client in clients:
+            client.settimeout(5)
+            with suppress(ConnectionResetError):
+                assert client.recv(1) == b""
 
 
 def test_close_while_the_loop_is_stopped(tmp_path: Path) -> None:
