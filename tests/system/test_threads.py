@@ -18,6 +18,10 @@ first.join()
 while os.path.exists(f"/proc/self/task/{first.native_id}"):  # until its stack can be reused
     time.sleep(0.01)
 second, pool = threading.Thread(target=int), Executor()
+# Leave room within malloc's heap. A store that finds none releases its memory reserve, and then a
+# thread can start. A thread's first frame needs a new mapping, so this room does not help it.
+blocks = [bytes(1000) for _ in range(500)]
+del blocks[:-1]  # the last one keeps malloc from shrinking the heap
 size = int(open("/proc/self/status").read().split("%s:")[1].split()[0]) << 10
 resource.setrlimit(resource.%s, (size, resource.RLIM_INFINITY))
 try:
