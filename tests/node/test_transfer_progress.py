@@ -33,17 +33,17 @@ def test_transfer_is_shown_and_nothing_advises_starting_over(tmp_path: Path) -> 
         assert "dengine member replace 3" in status()
         replace_until_held(cluster)
 
-        progress = rf"3 is receiving a snapshot from node {leader}: \d\d% \([\d.]+ MiB of 5.7 MiB\)"
+        progress = rf"3 is receiving a snapshot from node {leader}: \d\d% \([\d.]+ MiB of 13 MiB\)"
         for shown in (status(), status(3), status(leader)):
             assert len(re.findall(progress, shown)) == 1, shown
             assert "member replace" not in shown
-        assert re.search(rf"{leader} │ 12 │ 5.7 MiB │ [\d.]+ [MG]iB", status())
+        assert re.search(rf"{leader} │ 28 │ 13 MiB │ [\d.]+ [MG]iB", status())
         for node in (leader, 3):
             page = request(cluster.nodes[node].health, "GET", "/").body.decode()
             assert re.search(progress, page)
             assert "not formed" not in page
             assert "not connected" not in page
-        snapshot = r"the snapshot at entry \d+ \(5.7 MiB\)"
+        snapshot = r"the snapshot at entry \d+ \(13 MiB\)"
         eventually(
             "both ends log it",
             lambda: (

@@ -18,7 +18,7 @@ def test_either_command_works_with_either_node(tmp_path, old, old_nodes):
         shown = dengine("status", *health, status=0).output
         assert "node 3 is getting its data from the leader" in shown
         assert ("node 3 is receiving a snapshot" in shown) == (len(old_nodes) < 3 or old != "0.6")
-        assert "5.7 MiB" in shown
+        assert "13 MiB" in shown
         assert "member replace" not in shown
         assert "do not retry" in dengine("member", "replace", 3, *health, "--timeout", 1).output
         done = versions.run(tree, "-m", "dengine", "status", *health)

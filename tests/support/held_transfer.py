@@ -12,8 +12,10 @@ from tests.support.cluster import Cluster, eventually, request
 
 SETTINGS = {"log.segment_bytes": 1 << 20, "raft.snapshot.keep_bytes": 0}
 REPLACED = 3
-KEYS, VALUE_BYTES = 12, 500_000
-PASSED_BYTES = 2 << 20  # of the snapshot, before the rest is held
+KEYS, VALUE_BYTES = 28, 500_000
+# Of the snapshot, before the rest is held. The rest exceeds the 8 MiB that a follower requests at
+# once, so the leader cannot have sent everything, however much the sockets buffer.
+PASSED_BYTES = 4 << 20
 HEARTBEAT_BYTES = 4096  # more than a connection without entries carries at once
 WAIT_S = 30.0
 
