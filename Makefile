@@ -37,8 +37,10 @@ ALL_EXTRAS := test-all,lint,wheel
 # For making two stamps at a time. pip uses one core, so it runs while the modules compile.
 PREPARE = --no-print-directory --silent --jobs 2 -f $(firstword $(MAKEFILE_LIST))
 
-# One worker more than there are cores, since many tests wait for a process or a timeout.
-PROCESSES ?= $(shell cores=$$(nproc); echo $$((cores < 8 ? cores + 1 : 8)))
+# More workers than cores, since many tests wait for a process or a timeout, the slow ones most.
+EXTRA_WORKERS := 1
+test-long released: EXTRA_WORKERS := 2
+PROCESSES ?= $(shell workers=$$(($$(nproc) + $(EXTRA_WORKERS))); echo $$((workers < 8 ? workers : 8)))
 # Each run has a new hash seed, which its command line shows. Set it to repeat a failure.
 PYTHONHASHSEED ?= $(strip $(shell od -An -N4 -tu4 /dev/urandom))
 SEEDED = PYTHONHASHSEED=$(PYTHONHASHSEED)
@@ -53,7 +55,7 @@ unexport PYTHONDONTWRITEBYTECODE
         test-long test-all test-portable test-lowest cross arm sim mutants chaos torture life spec \
         sanitize guard fuzz histories released lint bench bench-quick bench-peers wheel pure-wheel \
         wheels image guest docs generate site release clean bench-baseline bench-compare test-python \
-        soak help-all measurable start-shop threads
+        soak help-all measurable start-shop threads lint-python lint-cython lint-types
 
 # A target's `##` comment is its help text, and `##@` starts a group.
 COMMON := start-cluster start-node1 start-nginx start-shop clean test test-all install lint bench wheel
@@ -208,12 +210,19 @@ install: $(BUILT) $(INSTALLED) ## build dengine into .venv, with the test and li
 STYLE := --filename='*.pyx,*.pxd' --max-line-length=100 \
          --ignore=E121,E123,E126,E133,E203,E211,E225,E226,E227,E241,E242,E251,E271,E272,E275,E4,E704,E9,W5
 lint: $(INSTALLED) ## run the linters and the type checker
+	@$(MAKE) $(PREPARE) --jobs 3 lint-python lint-cython lint-types
+
+lint-python:
 	$(RUN) -m ruff check .
 	$(RUN) -m ruff format --check .
 	$(RUN) -m tools.generate --check
+	$(RUN) -m pytest --noconftest tools/lint_rules.py
+
+lint-cython:
 	.venv/bin/cython-lint --no-pycodestyle dengine tests
 	$(RUN) -m pycodestyle $(STYLE) dengine tests
-	$(RUN) -m pytest --noconftest tools/lint_rules.py
+
+lint-types:
 	$(RUN) -m mypy dengine site/reference.py tests/project/typed_program.py tests/project/wheel_check.py \
 		tests/contract/program.py
 

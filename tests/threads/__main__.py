@@ -50,7 +50,7 @@ def main() -> None:
     parser.add_argument("--seeds", type=int, default=56)
     parser.add_argument("--minutes", type=float, help="run for this long instead")
     parser.add_argument("--only", default="", help="plans with this text, such as 'on Store,'")
-    parser.add_argument("--workers", type=int, default=4, help="a run mostly waits")
+    parser.add_argument("--workers", type=int, default=8, help="a run mostly waits")
     options = parser.parse_args()
     end = time.monotonic() + 60 * options.minutes if options.minutes else float("inf")
     candidates = count(options.first)
