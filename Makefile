@@ -39,7 +39,7 @@ PREPARE = --no-print-directory --silent --jobs 2 -f $(firstword $(MAKEFILE_LIST)
 
 # More workers than cores, since many tests wait for a process or a timeout, the slow ones most.
 EXTRA_WORKERS := 1
-test-long released: EXTRA_WORKERS := 2
+test-long: EXTRA_WORKERS := 2
 PROCESSES ?= $(shell workers=$$(($$(nproc) + $(EXTRA_WORKERS))); echo $$((workers < 8 ? workers : 8)))
 # Each run has a new hash seed, which its command line shows. Set it to repeat a failure.
 PYTHONHASHSEED ?= $(strip $(shell od -An -N4 -tu4 /dev/urandom))
