@@ -145,7 +145,8 @@ class Listener:
         protocol = self._factory()
         spare = None  # for sending the alert, as the loop closes the original on failure
         try:
-            async with asyncio.timeout(HANDSHAKE_S):
+            # Without TLS, nothing waits for the client, and only a blocked loop could time out.
+            async with asyncio.timeout(None if self._identity is None else HANDSHAKE_S):
                 connection.setblocking(False)
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 context = None

@@ -16,7 +16,7 @@ import uvloop
 import dengine
 from dengine import Engine, Store
 from dengine._core.shared.table import NodeTable
-from dengine._node import datadir, resolver
+from dengine._node import datadir, resolver, transport
 from dengine._node.datadir import SnapshotRequest
 from dengine._server import service
 from dengine._system.dirlock import Lock
@@ -71,6 +71,22 @@ def test_close_ends_connections_that_are_just_being_accepted(tmp_path, new_loop,
             client.settimeout(5)
             with suppress(ConnectionResetError):
                 assert client.recv(1) == b""
+
+
+def test_plaintext_connection_has_no_handshake_timeout(tmp_path, monkeypatch):
+    """An application can block its loop for any time while a connection is being accepted."""
+    monkeypatch.setattr(transport, "HANDSHAKE_S", 0)
+    (port,) = free_ports(1)
+
+    async def main() -> None:
+        async with Engine.open(tmp_path / "n", loop="current", health_port=port) as engine:
+            await engine.put("k", "v")
+            with socket.create_connection(("127.0.0.1", port)) as client:
+                client.sendall(b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n")
+                client.settimeout(10)
+                assert (await asyncio.to_thread(client.recv, 1000)).startswith(b"HTTP/1.1 200 ")
+
+    asyncio.run(main())
 
 
 def test_close_while_the_loop_is_stopped(tmp_path: Path) -> None:
