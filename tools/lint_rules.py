@@ -5,6 +5,7 @@ unused exemption fails.
 """
 
 import ast
+import gc
 import graphlib
 import re
 from collections.abc import Iterator
@@ -84,11 +85,10 @@ def module_of(path: Path) -> str:
 @cache
 def nodes_of(path: Path) -> list[ast.AST]:
     """Return the syntax tree nodes that the checks in this file need."""
-    return [
-        node
-        for node in ast.walk(ast.parse(path.read_text()))
-        if isinstance(node, (ast.stmt, ast.ExceptHandler, ast.Call))
-    ]
+    tree = ast.parse(path.read_text())
+    gc.freeze()  # the trees stay until the end, and every collection would scan them
+    kinds = ast.stmt, ast.ExceptHandler, ast.Call
+    return [node for node in ast.walk(tree) if isinstance(node, kinds)]
 
 
 def imported_by_python(path: Path) -> Iterator[str]:
