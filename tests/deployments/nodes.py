@@ -99,7 +99,8 @@ class Engines:
         engine = self.engines[i]
         if engine._runner is not None:
             await until("it has announced its program", engine._runner.announcing.done)
-        await retried(lambda: engine.get("key"))
+        for _ in range(2):  # the step that completes the first read may then stop the node
+            await retried(lambda: engine.get("key"))
 
     async def stop(self, i: int) -> None:
         if i in self.engines:
