@@ -112,11 +112,11 @@ def get(port: int, key: str, consistency: str | None = None, timeout: float = 10
     return request(port, "GET", kv_path(key) + query, timeout=timeout)
 
 
-_taken: set[int] = set()
+_recent_ports: deque[int] = deque()
 
 
 def free_ports(count: int) -> list[int]:
-    """Return free ports, never the same one twice within or across xdist workers.
+    """Return free ports, none that this xdist worker returned recently or that another may return.
 
     They are below the ephemeral range, so no outgoing connection takes one while a node is down.
     """
@@ -132,9 +132,11 @@ def free_ports(count: int) -> list[int]:
                 probe.bind(("127.0.0.1", port))
             except OSError:
                 continue
-        if port not in _taken:
-            _taken.add(port)
+        if port not in _recent_ports:
+            _recent_ports.append(port)
             found.append(port)
+        if len(_recent_ports) > share // 2:  # or a long run would use up its share
+            _recent_ports.popleft()
     return found
 
 
