@@ -156,9 +156,13 @@ def test_runaway_writer_is_named_and_can_be_revoked(tmp_path):
         for number in range(1000):
             status = request(port, "PUT", f"/kv/ads/{number}", bytes(400_000), ads).status
             if status != 200 and cluster.health(1)["memory_full"]:
-                break
+                path = f"/admin/tokens/new{number}"
+                new = request(health, "PUT", path, b'{"rights": ["read"]}', node.admin)
+                if new.status != 200:
+                    break
+                # A node that has just become full frees a few MiB, which the writer then fills.
+                eventually("it had room", lambda: "available again" in node.node.log.read_text(), 5)
         assert node.line_of("ads", "refused").startswith("refused with overloaded: PUT '/kv/ads/")
-        new = request(health, "PUT", "/admin/tokens/new", b'{"rights": ["read"]}', node.admin)
         assert new.status == 503
         assert request(health, "DELETE", "/admin/tokens/ads", None, node.admin).status == 200
         assert request(port, "GET", "/kv/ads/0", None, ads).status == 401
