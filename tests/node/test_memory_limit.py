@@ -115,8 +115,8 @@ def test_engine_never_reads_a_gap_while_it_loads_a_snapshot_in_place(
                     return False
 
             await until("the snapshot is installed", has_new_data)
+            assert await engine.count() == 42  # waits for the end of the installing step
             assert engine.status()["counters"]["snapshots_installed"] == 1
-            assert await engine.count() == 42
             await until("it is logged", lambda: "in place of the old data" in caplog.text)
 
     with Cluster(
