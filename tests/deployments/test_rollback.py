@@ -213,6 +213,7 @@ def test_kept_commands_are_bounded(nodes, monkeypatch):
             for _ in range(30):
                 await call(nodes, 3, "pad", "x" * 10_000)
                 assert runner_of(nodes, 3).machine_log.size < 130_000
+                await until("no child process is saving", lambda: not runner_of(nodes, 3).saving)
             log = await nodes.log()
             assert log.count(KEEPS) == log.count("cannot keep more commands") == 1
 
