@@ -11,6 +11,7 @@
 - When all nodes have failed, a new round starts after an exponential backoff, until the timeout.
 - All attempts of a write carry the same Idempotency-Key, so it is applied at most once. Nodes
   remember the key for 55 s, and no retry is sent later than RETRY_WINDOW_S after the first attempt.
+  With a deadline, the nodes themselves refuse a late retry, so the window is DEADLINE_WINDOW_S.
 - Containers reuse addresses, so a host name is resolved again for a new connection, unless the
   address has just responded. The last addresses are used while the resolver fails or is silent.
 
@@ -22,7 +23,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Generator, Sequence
 from math import inf
 from socket import socket
-from typing import Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from dengine import errors
 from dengine._model.interrupts import pass_interrupt
@@ -41,6 +42,7 @@ from dengine.client._network import Lookup, Network, reason
 from dengine.client._response import HTTP_PORT, ErrorResponse, error_of, parse_error, retry_after
 
 RETRY_WINDOW_S = 10.0
+DEADLINE_WINDOW_S = 30.0  # for which any deadline is valid, with the default retention
 FIRST_WAIT_S = 0.1  # see `send`; less than HEDGE_DELAY_S
 # A node that is silent for this long may be down, so another is tried in parallel. Short enough for
 # every node to report a missing leader, which takes 5 s, within the default timeout.
@@ -182,7 +184,7 @@ class RetryLoop(Generic[T]):
         self.latency = latency
         self.schedule = Schedule(started, timeout, latency.seconds, len(endpoints))
         self.targets = Targets(endpoints)
-        self.window = RetryWindow(request.write)
+        self.window = RetryWindow(request)
         self.failures = Failures(request.write)
         if request.unknown_since is not None:
             self.window.count_attempt(request.unknown_since)
@@ -621,15 +623,15 @@ class Targets:
 class RetryWindow:
     """The time in which nodes recognize a repeated write. It opens with the first byte sent."""
 
-    def __init__(self, is_write: bool) -> None:
-        self.is_write = is_write
+    def __init__(self, request: Request[Any]) -> None:
+        self.request = request
         self.attempts = 0  # that have sent something
         self.end = inf  # a node that receives a later retry might treat it as a new write
 
     def count_attempt(self, now: float) -> None:
         self.attempts += 1
-        if self.is_write and self.attempts == 1:
-            self.end = now + RETRY_WINDOW_S
+        if self.request.write and self.attempts == 1:
+            self.end = now + (DEADLINE_WINDOW_S if self.request.deadline else RETRY_WINDOW_S)
 
     def is_too_late(self, attempt: Connection[Address], now: float) -> bool:
         """Return whether an attempt must send no more. The only one that has begun may finish."""
@@ -688,6 +690,8 @@ class Failures:
         if self.reasons and attempts == 0:
             advice = "check that the nodes are running and that these are their HTTP ports"
         reasons = "; ".join(f"{target.url}: {why.text}" for target, why in self.reasons.items())
+        if not reasons and self.unknown:  # its first attempt was in a group
+            reasons = "a request got no response, and it is too late to repeat it"
         reasons = reasons or f"timeout = {timeout} expired before the first attempt"
         effect = f"{outcome.data.value}: " if outcome.data.value else ""
         error = error_of(outcome, f"{effect}{reasons}; {advice}")

@@ -23,7 +23,7 @@ def test_no_retry_is_sent_after_the_loop_was_blocked(
     peer: Peer, monkeypatch: pytest.MonkeyPatch, client_clock: ClientClock
 ) -> None:
     """A blocked loop could delay a retry until the nodes have forgotten its idempotency key."""
-    monkeypatch.setattr("dengine.client._retry.RETRY_WINDOW_S", 0.3)
+    monkeypatch.setattr("dengine.client._retry.DEADLINE_WINDOW_S", 0.3)
     released = threading.Event()
     peer.fail = lambda h: released.wait(20) and drop(h)
 

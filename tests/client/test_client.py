@@ -180,7 +180,7 @@ def test_outcome_is_unknown_if_a_proxy_may_have_retried(kind, peer):
 
 @pytest.mark.usefixtures("client_clock")
 def test_write_is_not_retried_after_the_retry_window(kind, peer, monkeypatch):
-    monkeypatch.setattr("dengine.client._retry.RETRY_WINDOW_S", 0.0)
+    monkeypatch.setattr("dengine.client._retry.DEADLINE_WINDOW_S", 0.0)
     with serving() as other, kind([peer.url, other.url]) as client:
         peer.fail = drop
         with pytest.raises(errors.OutcomeUnknownError):
@@ -413,9 +413,12 @@ def test_client_waits_for_a_node_to_start():
                 client.close()
 
 
-def test_no_retry_is_sent_after_the_retry_window(kind, peer, monkeypatch, client_clock):
+@pytest.mark.parametrize("window", ["RETRY_WINDOW_S", "DEADLINE_WINDOW_S"])
+def test_no_retry_is_sent_after_the_retry_window(kind, peer, monkeypatch, client_clock, window):
     """This holds however much of the timeout is left."""
-    monkeypatch.setattr("dengine.client._retry.RETRY_WINDOW_S", 0.3)
+    monkeypatch.setattr(f"dengine.client._retry.{window}", 0.3)
+    if window == "RETRY_WINDOW_S":
+        peer.deadlines = None
     times = []
     peer.fail = lambda h: times.append(client_clock.now) or drop(h)
     with kind(peer.url, timeout=60) as client, pytest.raises(errors.OutcomeUnknownError):

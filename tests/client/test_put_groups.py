@@ -14,7 +14,7 @@ import pytest
 from dengine import Client, errors
 from dengine._system.clock import monotonic
 from dengine.client._deadline import Deadline
-from dengine.client._retry import RETRY_WINDOW_S
+from dengine.client._retry import DEADLINE_WINDOW_S, RETRY_WINDOW_S
 from tests.client.test_groups import FIRST_GROUPED, KEYS, Recording, busy_client
 from tests.released.versions import RELEASED, Mixed
 from tests.shared.processes import paused
@@ -274,14 +274,33 @@ def test_retry_window_starts_with_the_group(peer, monkeypatch):
     def fail(handler):
         if handler.path != "/puts":
             return False
-        lost_s.append(RETRY_WINDOW_S + 1)
+        lost_s.append(DEADLINE_WINDOW_S + 1)
         return drop(handler)
 
     async def main():
         async with writer_of(peer) as client:
             monkeypatch.setattr(client._network, "now", lambda: monotonic() + sum(lost_s))
             peer.fail = fail
-            assert kinds((await write(client))[FIRST_GROUPED:]) == {errors.OutcomeUnknownError}
+            lost = (await write(client))[FIRST_GROUPED:]
+            assert kinds(lost) == {errors.OutcomeUnknownError}
+            assert "too late to repeat it" in str(lost[0])
+
+    lost_s = []
+    run(main())
+
+
+def test_lost_group_is_retried_for_as_long_as_its_deadline_is_valid(peer, monkeypatch):
+    def fail(handler):
+        if handler.path != "/puts":
+            return False
+        lost_s.append(RETRY_WINDOW_S + 2)
+        return drop(handler)
+
+    async def main():
+        async with writer_of(peer) as client:
+            monkeypatch.setattr(client._network, "now", lambda: monotonic() + sum(lost_s))
+            peer.fail = fail
+            assert (kinds(await write(client, timeout=30)), len(lost_s)) == ({int}, 1)
 
     lost_s = []
     run(main())

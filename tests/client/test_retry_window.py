@@ -15,7 +15,7 @@ import pytest
 
 from dengine import AsyncClient, Client
 from dengine._server.http import idempotency
-from dengine.client._retry import RETRY_WINDOW_S
+from dengine.client._retry import DEADLINE_WINDOW_S, RETRY_WINDOW_S
 from dengine.config._schema import Http
 from tests.chaos.ground import missing
 from tests.support.cluster import ROOT
@@ -90,6 +90,8 @@ def test_haproxy_retries_within_the_window() -> None:
 def test_clients_retry_within_the_window() -> None:
     """Both clients share the retry logic, and test_client.py checks that it obeys the window."""
     assert RETRY_WINDOW_S * 1000 <= idempotency.CLIENT_MS
+    valid_ms, reuse_ms = idempotency.deadline_times(HTTP.idempotency_retention_ms)
+    assert valid_ms - reuse_ms >= DEADLINE_WINDOW_S * 1000
     assert Client._steps is AsyncClient._steps
 
 

@@ -2480,4 +2480,9 @@ MUTANTS = {
         "State machines",
         ("tests/deployments/test_shapes.py",),
     ),
+    1606: Mutant(
+        "a write without a deadline is retried for as long as one with it",
+        "Clients",
+        ("tests/client/test_client.py::test_no_retry_is_sent_after_the_retry_window",),
+    ),
 }

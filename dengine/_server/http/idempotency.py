@@ -20,7 +20,8 @@ it, also shorten the client and proxy timeouts.
 
 A node measures `late` by its own clock, and also by replicated time, in case its machine was paused
 (_core/node/deadlines.pxd). No node can see that a proxy or a client was paused, so the Python
-clients send a deadline of their own (client/_deadline.py).
+clients send a deadline of their own (client/_deadline.py). It passes before the result expires, so
+such a write may be retried for longer than CLIENT.
 
 A client that abandons a request to a proxy resets the connection (SO_LINGER of 0 s), so that
 nothing stays in its own kernel. During a connection flood that triggers SYN cookies, a handshake
