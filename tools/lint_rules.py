@@ -263,6 +263,21 @@ def test_no_cancellation_is_swallowed() -> None:
     assert not [name_of(path) for path in SOURCES if "asyncio.wait_for(" in path.read_text()]
 
 
+# Locks read one key at a time, or a queue once for all its waiters. A watch pins after its turn.
+PINS_OUTSIDE_THE_GATE = {"etcd/locks.py", "etcd/watch.py", "http/locks.py"}
+
+
+def test_handlers_read_through_the_gate() -> None:
+    """Use `gate.read`. A pin that is only awaited is a barrier, and reads nothing."""
+    server = ROOT / "dengine" / "_server"
+    handlers = [*server.glob("http/**/*.py"), *server.glob("etcd/*.py")]
+    uses_pin = re.compile(r"[=(] ?await [\w.]*\._pin\(")
+    found = {
+        str(path.relative_to(server)) for path in handlers if uses_pin.search(path.read_text())
+    }
+    assert found == PINS_OUTSIDE_THE_GATE
+
+
 def test_no_error_is_swallowed() -> None:
     """Ruff finds `except Exception: pass`, but not in Cython or as `suppress`."""
     broad = r"\b(?:Base)?Exception\b"

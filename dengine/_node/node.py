@@ -103,7 +103,7 @@ class Node:
         self._reached: dict[int, str] = {}  # the address at which a node last responded
         self._raft_port = list(raft_port)
         self._sole: SoleMember | None = None  # until a node that started alone has a peer
-        self._servers: list[Listener | asyncio.Server] = []
+        self._servers: list[Listener] = []
         self._listening: asyncio.Task[None] | None = None
         self._reloading: asyncio.Task[None] | None = None
         self._timers: dict[str, asyncio.TimerHandle] = {}
@@ -401,7 +401,8 @@ class Node:
             peer.authenticate = self._authenticate
         self._pending.add(peer)
         if len(self._pending) > MAX_PENDING:
-            min(self._pending, key=lambda p: p.opened_us).abort()
+            self._pending.remove(oldest := min(self._pending, key=lambda p: p.opened_us))
+            oldest.abort()
         return peer
 
     def _authenticate(self, transport: asyncio.BaseTransport, node: int) -> str | None:

@@ -1,8 +1,9 @@
 """Accepts and dials connections, with TLS if it is configured.
 
-The listener detects whether a connection uses TLS, and limits the duration and the number of
-concurrent handshakes. Without TLS, uvloop's own server is used, but not that of the standard event
-loop, which leaves a connection open if it is closed just after accepting it.
+The listener detects whether a connection uses TLS, and paces and limits the handshakes. It serves
+plaintext ports too, as the standard loop's server leaves a connection open if it is closed just
+after accepting it. uvloop's server is three times as cheap, but accepts only one connection in each
+iteration of the loop, so there the listener accepts the others.
 """
 
 from __future__ import annotations
@@ -18,9 +19,9 @@ from typing import TYPE_CHECKING, TypedDict, TypeVar
 
 import uvloop
 
+from dengine._core.calls.pacing import Queue
 from dengine._node.resolver import connect
 from dengine._system.logs import LogRateLimiter, with_count
-from dengine._system.pacing import charge, pace_small
 from dengine._system.tls_errors import explain_tls_error
 
 if TYPE_CHECKING:
@@ -28,11 +29,15 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("dengine.tls")
 
-HANDSHAKE_S = 5.0  # timeout; a handshake normally takes two round trips and a few milliseconds
+HANDSHAKE_S = 5.0  # that a handshake may wait for its client; it takes two round trips
+CROWDED_S = 1.0  # the same, while the handshakes are at their limit
+SWEEP_S = 0.25  # between checks of both
 ALERT_S = 1.0  # time allowed for delivering a TLS alert to a rejected client
-MAX_HANDSHAKES = 256  # maximum concurrent handshakes; beyond that, the oldest is aborted
-ACCEPT_BATCH = 4  # connections accepted per loop iteration
-HANDSHAKE_COST_S = 0.002  # what a handshake counts for in the budget of an iteration
+MAX_HANDSHAKES = 256  # at once; further connections wait in the kernel's backlog
+# Connections accepted per iteration. With more, a port that evicts its oldest silent connection
+# (the health port, the Raft port) could do so before it has read the first bytes of that one.
+ACCEPT_BATCH = 16
+HANDSHAKE_COST_S = 0.001  # what a handshake counts for in its share of an iteration
 NO_FILES_S = 0.1  # delay before accepting again after running out of file descriptors
 HELLO = b"\x16"  # the first byte of a TLS handshake
 PLAIN = (
@@ -56,6 +61,16 @@ class TlsOptions(TypedDict, total=False):
     server_hostname: str
 
 
+class Handshake:
+    """A connection that has been accepted, but does not belong to its protocol yet."""
+
+    def __init__(self, connection: socket.socket, host: str) -> None:
+        self.connection = connection
+        self.host = host
+        self.waits_for_client = False
+        self.waited_s = 0.0  # for it, counted in sweeps so that a blocked loop adds little
+
+
 async def listen(
     port: socket.socket,
     factory: Factory,
@@ -64,14 +79,12 @@ async def listen(
     peers: bool = False,
     backlog: int = 1024,
     http2: bool = False,
-) -> Listener | asyncio.Server:
+) -> Listener:
     """Listen on `port`. If `peers` is true, it serves other nodes, which need a certificate. With
     `http2`, TLS also offers that protocol."""
-    loop = asyncio.get_running_loop()
-    is_uvloop = isinstance(loop, uvloop.Loop)
-    if identity is None and is_uvloop:
-        return await loop.create_server(factory, sock=port, backlog=backlog)
-    return Listener(loop, port, factory, identity, peers, backlog, http2)
+    listener = Listener(port, factory, identity, peers, http2)
+    await listener.start(backlog)
+    return listener
 
 
 class Listener:
@@ -79,98 +92,133 @@ class Listener:
 
     def __init__(
         self,
-        loop: asyncio.AbstractEventLoop,
         port: socket.socket,
         factory: Factory,
         identity: Identity | None,
         peers: bool,
-        backlog: int,
-        http2: bool = False,
+        http2: bool,
     ) -> None:
-        self._loop = loop
+        self._loop = asyncio.get_running_loop()
         self._port = port
         self._factory = factory
         self._identity = identity
         self._peers = peers
         self._http2 = http2
         self._limiter = LogRateLimiter()
-        # Handshakes in progress, oldest first.
-        self._handshakes: dict[asyncio.Task[None], socket.socket] = {}
+        self._handshakes: dict[asyncio.Task[None], Handshake] = {}
+        self._turns = Queue()  # its own, so that no request and no other port holds them up
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_accepting = False  # by a reader of its own
+        self._server: asyncio.AbstractServer | None = None  # uvloop's
+
+    async def start(self, backlog: int) -> None:
+        port = self._port
         port.setblocking(False)
-        port.listen(backlog)
-        loop.add_reader(port, self._accept)
+        if port.family != socket.AF_UNIX:  # its connections inherit this
+            port.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if self._identity is None and isinstance(self._loop, uvloop.Loop):
+            self._server = await self._loop.create_server(
+                self._on_first, sock=port, backlog=backlog
+            )
+        else:
+            port.listen(backlog)
+            self._resume()
 
     @property
     def sockets(self) -> tuple[socket.socket, ...]:
-        sockets = (self._port, *self._handshakes.values())
+        sockets = (self._port, *(each.connection for each in self._handshakes.values()))
         return tuple(each for each in sockets if each.fileno() >= 0)
 
     def close(self) -> None:
         """Stop accepting and abort pending handshakes. Established connections stay open."""
-        if self._port.fileno() >= 0:
-            self._loop.remove_reader(self._port)
-            self._port.close()
-        for task in list(self._handshakes):
+        self._pause()
+        (self._server or self._port).close()
+        if self._timer is not None:
+            self._timer.cancel()
+        for task in self._handshakes:
             task.cancel()
+
+    def _has_room(self) -> bool:
+        return len(self._handshakes) < MAX_HANDSHAKES and not self._turns.waiting
+
+    def _pause(self) -> None:
+        if self._is_accepting:
+            self._is_accepting = False
+            self._loop.remove_reader(self._port)
+
+    def _resume(self) -> None:
+        if self._has_room() and not (self._is_accepting or self._server or self._port.fileno() < 0):
+            self._is_accepting = True
+            self._loop.add_reader(self._port, self._accept)
+
+    def _on_first(self) -> asyncio.BaseProtocol:
+        protocol = self._factory()
+        self._accept()
+        return protocol
 
     def _accept(self) -> None:
         for _ in range(ACCEPT_BATCH):
+            if not self._has_room():
+                return self._pause()
             try:
                 connection, address = self._port.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
-                return
+                break
             except OSError as error:
                 if error.errno not in (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM):
                     raise
-                self._loop.remove_reader(self._port)
-                self._loop.call_later(NO_FILES_S, self._resume_accepting)
-                return
-            task = self._loop.create_task(self._handshake(connection, str(address[0])))
-            self._handshakes[task] = connection
+                self._loop.call_later(NO_FILES_S, self._resume)
+                return self._pause()
+            handshake = Handshake(connection, address[0] if isinstance(address, tuple) else "")
+            task = self._loop.create_task(self._connect(handshake))
+            self._handshakes[task] = handshake
             task.add_done_callback(self._on_handshake_done)
-            if len(self._handshakes) > MAX_HANDSHAKES:
-                next(iter(self._handshakes)).cancel()
+            if self._identity is not None and self._timer is None:
+                self._timer = self._loop.call_later(SWEEP_S, self._sweep)
+        return None
 
-    def _resume_accepting(self) -> None:
-        if self._port.fileno() >= 0:
-            self._loop.add_reader(self._port, self._accept)
+    def _sweep(self) -> None:
+        """Abort the handshakes that have waited too long for their clients."""
+        self._timer = self._loop.call_later(SWEEP_S, self._sweep) if self._handshakes else None
+        limit_s = CROWDED_S if len(self._handshakes) >= MAX_HANDSHAKES else HANDSHAKE_S
+        for task, handshake in self._handshakes.items():
+            if handshake.waits_for_client:
+                handshake.waited_s += SWEEP_S
+                if handshake.waited_s > limit_s:
+                    task.cancel()
+                    self._log_refusal(handshake.host, "it did not complete its handshake in time")
 
     def _on_handshake_done(self, task: asyncio.Task[None]) -> None:
-        connection = self._handshakes.pop(task)
+        handshake = self._handshakes.pop(task)
         if task.cancelled():  # before it started
-            connection.close()
+            handshake.connection.close()
+        self._resume()
 
-    async def _handshake(self, connection: socket.socket, host: str) -> None:
+    async def _connect(self, handshake: Handshake) -> None:
         """Perform the handshake. The protocol is created first, so that its timeouts start now."""
-        protocol = self._factory()
+        connection, protocol = handshake.connection, self._factory()
         spare = None  # for sending the alert, as the loop closes the original on failure
         try:
-            # Without TLS, nothing waits for the client, and only a blocked loop could time out.
-            async with asyncio.timeout(None if self._identity is None else HANDSHAKE_S):
+            context = None
+            if self._identity is not None:
                 connection.setblocking(False)
-                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                context = None
-                if self._identity is not None:
-                    context = await self._context(connection, self._identity)
-                    if context is None and not self._identity.mixed:
-                        self._refuse(connection, host)
-                        protocol.connection_lost(None)
-                        return
-                    if not self._peers:
-                        await pace_small()
-                        charge(HANDSHAKE_COST_S)
-                    spare = connection.dup()
-                await self._loop.connect_accepted_socket(
-                    lambda: protocol,
-                    connection,
-                    ssl=context,
-                    ssl_handshake_timeout=None if context is None else HANDSHAKE_S,
-                )
-        except (OSError, TimeoutError) as error:  # includes SSLError
+                handshake.waits_for_client = True
+                context = await self._context(connection, self._identity)
+                handshake.waits_for_client = False
+                if context is None and not self._identity.mixed:
+                    self._refuse(connection, handshake.host)
+                    protocol.connection_lost(None)
+                    return
+            if context is not None:
+                await self._take_turn()
+                handshake.waits_for_client = True
+                spare = connection.dup()
+            await self._loop.connect_accepted_socket(lambda: protocol, connection, ssl=context)
+        except OSError as error:  # includes SSLError
             connection.close()
             protocol.connection_lost(error)
             if isinstance(error, ssl.SSLError):
-                self._log_refusal(host, explain_refusal(error))
+                self._log_refusal(handshake.host, explain_refusal(error))
                 if spare is not None:
                     await self._send_alert(spare, getattr(error, "alert", b""))
         except asyncio.CancelledError:
@@ -179,6 +227,13 @@ class Listener:
         finally:
             if spare is not None:
                 spare.close()
+
+    async def _take_turn(self) -> None:
+        """The loop computes a handshake out of our sight, so it is charged in advance."""
+        if (turn := self._turns.turn()) is not None:
+            await turn
+            self._resume()
+        self._turns.charge(HANDSHAKE_COST_S)
 
     async def _send_alert(self, connection: socket.socket, alert: bytes) -> None:
         """Send the TLS alert, then drain the input so that a reset does not discard the alert."""

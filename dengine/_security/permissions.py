@@ -11,13 +11,11 @@ from typing import TYPE_CHECKING
 from dengine._core.calls import leases
 from dengine._core.http.access import Caller, Permission, prefix_end, quoted
 from dengine._model.outcomes import failure
-from dengine._system.pacing import TINY_BYTES, pace
 from dengine.errors import Error, LeaseLostError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
     from dengine._model.outcomes import Operations
-    from dengine._model.types import Consistency
 
 READ, WRITE, WATCH, ADMIN = Permission.READ, Permission.WRITE, Permission.WATCH, Permission.ADMIN
 # An operation needs all of its permissions. One that is missing here needs ADMIN.
@@ -28,7 +26,6 @@ OPERATIONS = {
     "query": (READ,), "command": (WRITE,),      # of a state machine
 }  # fmt: skip
 BOUNDS = ("key", "prefix", "start", "end")
-KEY_BYTES = 64  # what a key of a lease counts for in `pace`
 
 
 def authorize(
@@ -125,22 +122,6 @@ async def renew_leases(
     denied = [id for id in ids if not caller.may_lease(WRITE, id)]
     skipped = {*gone, *denied}
     return gone + await leases.renew(engine, [id for id in ids if id not in skipped]), denied
-
-
-async def read_lease(
-    engine: EngineBase, caller: Caller, id: int, consistency: Consistency | None
-) -> tuple[int, int, int, list[bytes]] | None:
-    """Return what `leases.lease` does, or raise AccessError."""
-    await engine._pin(consistency=consistency)
-    for each, _, _, count in await leases.leases(engine, id - 1, 1, consistency="eventual"):
-        if each == id and count * KEY_BYTES > TINY_BYTES:
-            await pace(count * KEY_BYTES)
-    found = await leases.lease(engine, id, consistency="eventual")
-    if found is not None:
-        _, _, _, keys = found
-        if not all(caller.may(READ, key) for key in keys):
-            raise forbidden_lease(caller, READ, id)
-    return found
 
 
 def forbidden_lease(caller: Caller, permission: int, id: int) -> Error:

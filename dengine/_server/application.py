@@ -14,11 +14,11 @@ from dengine._core.node.driver import Driver
 from dengine._model.arguments import CONSISTENCIES
 from dengine._node.node import Node
 from dengine._security.tokens import create_operator_token
+from dengine._server.gate.incidents import Origin, note_refusal, note_size
+from dengine._server.gate.memory import response_memory
 from dengine._server.http.admission import Admission
 from dengine._server.http.idempotency import TICK_MS, safe_timeouts
 from dengine._server.http.routes import Find, Routes
-from dengine._server.incidents import Origin, note_refusal, note_size
-from dengine._server.response_memory import response_memory
 from dengine._server.route_table import client_routes
 from dengine.config import Config, split_address
 

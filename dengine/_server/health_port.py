@@ -57,7 +57,7 @@ class HealthPort:
         )
         self.node = node
         self.admission = admission
-        self.listener: Listener | asyncio.Server | None = None
+        self.listener: Listener | None = None
         self.timer: asyncio.TimerHandle | None = None
 
     async def listen(self, port: socket.socket) -> None:

@@ -24,13 +24,14 @@ from dengine._node import ports
 from dengine._node.datadir import Directory, raise_file_limit
 from dengine._node.join import cluster_to_join
 from dengine._node.node import Node
-from dengine._node.transport import listen
+from dengine._node.transport import Listener, listen
 from dengine._security.tls import identity_of
 from dengine._server.application import application_server, create_admission, http_server
 from dengine._server.executor import Executor
+from dengine._server.gate import GC_THRESHOLDS
+from dengine._server.gate.memory import response_memory
 from dengine._server.health_port import BACKLOG, HealthPort, create_engine
 from dengine._server.http.idempotency import HANDSHAKES
-from dengine._server.response_memory import response_memory
 from dengine._server.shared.memory import free_memory, share_memory
 from dengine._server.shared.server import SharedServer
 from dengine._shared.launch import reserve
@@ -46,7 +47,6 @@ from dengine.errors import ConfigError, Error, LockedError, RemovedError, Storag
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
     from dengine._machines.async_runner import AsyncRunner
-    from dengine._node.transport import Listener
     from dengine._server.etcd.port import EtcdPort
     from dengine._server.http.tracing import Spans
 
@@ -56,7 +56,6 @@ DRAIN_S = 1.0  # added to the request timeout, for the last response to arrive
 CLOSE_S = 10.0  # for the node to flush; the log is safe even if this is exceeded
 UNSENT = 128 << 10  # unsent bytes that the kernel buffers for a slow client
 TCP_NOTSENT_LOWAT = 25  # Linux value; missing from Pythons built with old headers
-GC_THRESHOLD = 100_000  # one change may wake 10,000 watches, which all allocate objects
 OTHER_FILES = 512  # file descriptors reserved for other uses than client connections
 
 T = TypeVar("T")
@@ -69,7 +68,7 @@ def run(config: Config, log_level: str) -> int:
     logs.keep_thread()
     raise_file_limit()
     gc.freeze()  # exclude imported modules from collection
-    gc.set_threshold(GC_THRESHOLD, 10, 10)
+    gc.set_threshold(*GC_THRESHOLDS)
     status = uvloop.run(serve(config, share_memory))
     free_memory()
     return status
@@ -249,7 +248,7 @@ class Service:
         set_client_timeouts(application, self.config.http.idle_timeout_ms)
         for each in etcd:  # a timeout would also end the watch of a client that is only slow
             set_client_timeouts(each, 0)
-        listeners: list[Listener | asyncio.Server | SharedServer] = []
+        listeners: list[Listener | SharedServer] = []
         try:
             if shared := self.shared_server(engine, http):
                 listeners.append(shared)
@@ -291,7 +290,7 @@ class Service:
     async def drain(
         self,
         health_port: HealthPort,
-        listeners: "list[Listener | asyncio.Server | SharedServer]",
+        listeners: "list[Listener | SharedServer]",
         servers: "list[HttpServer | EtcdPort]",
     ) -> None:
         logger.info("stopping: finishing requests in progress")

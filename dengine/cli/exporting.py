@@ -97,12 +97,12 @@ def from_node(client: Client, prefix: bytes) -> RangeIterator[bytes]:
 
 def from_store(store: Store, prefix: bytes) -> Generator[bytes, None, None]:
     """The same for a store that was loaded into this process."""
-    from dengine._core.http.listing import Export, listing  # the pure Python wheel lacks it
+    from dengine._core.http import listing  # the pure Python wheel lacks it
 
     scan = store._pin().scan(prefix)
-    leases = Export(store._driver)
+    leases = listing.Export(store._driver)
     while not scan.ended:
-        yield listing(scan, CHUNK_BYTES, CHUNK_BYTES, True, leases)
+        yield listing.lines(scan, CHUNK_BYTES, CHUNK_BYTES, leases)
 
 
 def has_machines(endpoint: str | Store, timeout: float) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Awaitable, Collection, Iterable
 from copy import copy
 from typing import Any
 
@@ -99,6 +99,13 @@ class SharedEngine(AsyncSharedBackend, BaseEngine):
     ) -> Any:
         # A future in place of the coroutine: it needs no task.
         return self._get_many(keys, consistency or "linearizable", timeout)
+
+    def _renew(self, ids: Collection[int], timeout: float) -> Awaitable[list[int]]:
+        """The loop's connection is served in order, so it could be held up by large reads."""
+        given = list(ids)
+        return to_thread(
+            lambda: self._call("renew", given, convert=list, timeout=timeout, blocking=True)
+        )
 
     def _iterate(
         self,

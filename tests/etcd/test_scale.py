@@ -21,6 +21,7 @@ import pytest
 from dengine import Engine, config
 from dengine._core.calls import leases
 from dengine._core.http.access import UNRESTRICTED
+from dengine._server import gate
 from dengine._server.etcd import gateway as gateways
 from dengine._server.etcd.cluster import Members
 from dengine._server.etcd.errors import EtcdError
@@ -51,9 +52,9 @@ class Port:
         self.gateway = gateways.Gateway(engine, node, config, 10)
 
     async def handle(self, path: str, body: bytes) -> Any:
-        return await self.gateway.handler("POST", f"/v3/{path}")(
-            Request("POST", f"/v3/{path}", "", {}, body)
-        )
+        request = Request("POST", f"/v3/{path}", "", {}, body)
+        gate.begin(request, request.path)
+        return await self.gateway.handler("POST", request.path)(request)
 
     async def pieces(self, path: str, **fields: Any) -> list[bytes]:
         body = (await self.handle(path, json.dumps(fields).encode())).body

@@ -4,6 +4,7 @@ import asyncio
 
 from dengine import Engine
 from dengine._core.calls.engine import write_expires_ms
+from dengine._server import gate
 from dengine._server.http import txn
 from dengine._server.http.handler import Request
 
@@ -20,7 +21,8 @@ def test_commits_extend_the_deadline_but_a_pause_does_not(tmp_path, monkeypatch)
         async with Engine.open(tmp_path) as engine:
             await engine.update({"k1": "v", "k2": "v"})
             write_expires_ms.set(40_000)
-            await txn.Deletions(engine)(Request("DELETE", "/kv", "prefix=k", {}, b""))
+            gate.begin(request := Request("DELETE", "/kv", "prefix=k", {}, b""), request.path)
+            await txn.Deletions(engine)(request)
 
     monkeypatch.setattr("dengine._recipes.deletions.DELETE_CHUNK", 1)
     monkeypatch.setattr(txn, "commit", slow_commit)

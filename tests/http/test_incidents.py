@@ -9,8 +9,8 @@ from contextlib import closing
 import pytest
 
 from dengine import Client
-from dengine._server import incidents
-from dengine._server.incidents import Origin
+from dengine._server.gate import incidents
+from dengine._server.gate.incidents import Origin
 from dengine._system.logs import LogRateLimiter
 from tests.support.cluster import Cluster, eventually, free_ports, request
 

@@ -6,24 +6,26 @@ from contextlib import AsyncExitStack, contextmanager
 
 import pytest
 
+from dengine._server import gate
 from dengine._server.http.handler import Response
 from dengine._server.route_table import ROUTES
-from dengine._system import pacing
 from tests.http.harness import Server, get, request, serving
 from tests.life.bursts import table
 
 VALUE = b"v" * 1000
-BODY = b" " * (2 * pacing.SMALL_BYTES) + b"{}"
+BODY = b" " * (2 * gate.SMALL) + b"{}"
 
 
 @contextmanager
-def large_work_held():
-    """Keep large requests waiting, as an endless burst would. Yield their queue."""
-    queue = pacing.iteration_of(asyncio.get_running_loop()).large
-    queue.waiters.append(asyncio.get_running_loop().create_future())
+def held(queue):
+    """Keep its requests waiting, as an endless burst would. Yield it."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(queue, "resumed", 0)
-        yield queue.waiters
+        patch.setattr(queue, "share_s", 0)
+        yield queue
+
+
+def large_work_held():
+    return held(gate.node_queues().large)
 
 
 def fill(server: Server) -> None:
@@ -36,9 +38,9 @@ def test_range_reads_the_revision_at_which_it_was_allowed():
         fill(server)
         revision = server.driver.revision
         async with server.client() as client:
-            with large_work_held() as waiting:
+            with large_work_held() as queue:
                 client.send(get(b"/kv?prefix=rows/"))
-                await server.eventually(lambda: len(waiting) == 2)
+                await server.eventually(lambda: queue.waiting == 1)
                 server.driver.put(b"rows/00", b"later")
             page = (await client.response()).json
             assert (page["revision"], page["items"][0]["value"]) == (revision, VALUE.decode())
@@ -50,9 +52,9 @@ def test_later_requests_of_the_connection_wait_and_small_ones_of_others_do_not()
     async def test(server: Server) -> None:
         fill(server)
         async with server.client() as client, server.client() as other:
-            with large_work_held() as waiting:
+            with large_work_held() as queue:
                 client.send(get(b"/kv?prefix=rows/") + request(b"PUT", b"/kv/a", body=b"two"))
-                await server.eventually(lambda: len(waiting) == 2)
+                await server.eventually(lambda: queue.waiting == 1)
                 assert (await other.fetch(get(b"/kv/a"))).json == {"value": "one"}
                 for path in (b"/kv?prefix=rows/&limit=5", b"/kv/rows/00", b"/item/rows/00"):
                     assert (await other.fetch(get(path))).status == 200
@@ -64,6 +66,21 @@ def test_later_requests_of_the_connection_wait_and_small_ones_of_others_do_not()
     serving(test)
 
 
+def test_every_handler_waits_for_its_turn_and_renewals_behind_none():
+    async def test(server: Server) -> None:
+        server.table["/new"] = {"GET": lambda _: Response(b"{}")}
+        async with server.client() as client, server.client() as other:
+            with large_work_held(), held(gate.node_queues().small) as queue:
+                client.send(get(b"/new"))
+                await server.eventually(lambda: queue.waiting == 1)
+                for body in (b"{}", BODY):
+                    renewal = request(b"POST", b"/leases/renew", body=body)
+                    assert (await other.fetch(renewal)).code == "bad_lease"
+            assert (await client.response()).status == 200
+
+    serving(test)
+
+
 @pytest.mark.long
 def test_write_that_has_become_late_meanwhile_is_refused():
     keyed, handled = request(b"POST", b"/txn", b"Idempotency-Key: a", body=BODY), []
@@ -71,9 +88,9 @@ def test_write_that_has_become_late_meanwhile_is_refused():
     async def test(server: Server) -> None:
         server.table["/txn"] = {"POST": lambda each: handled.append(each) or Response(b"{}")}
         async with server.client() as client:
-            with large_work_held() as waiting:
+            with large_work_held() as queue:
                 client.send(keyed)
-                await server.eventually(lambda: len(waiting) == 2)
+                await server.eventually(lambda: queue.waiting == 1)
                 with pytest.raises(TimeoutError):
                     await asyncio.wait_for(client.reader.read(1), 1.1)
             assert ((await client.response()).code, handled) == ("not_proposed", [])

@@ -12,9 +12,10 @@ from urllib.parse import urlencode
 import pytest
 
 from dengine._core.base.interfaces import Status
+from dengine._core.calls.pacing import BUFFERED_BYTES
 from dengine._model.types import Page
+from dengine._server.gate.memory import response_memory
 from dengine._server.http import ranges
-from dengine._server.response_memory import SMALL, response_memory
 from tests.http.harness import Client, Response, Server, get, request, serving
 from tests.support.range_model import Pairs, after, arguments, content, select
 
@@ -55,7 +56,7 @@ async def lines(client: Client, path: bytes) -> list[dict[str, Any]]:
     client.send(get(path, LINES, b"Connection: close"))
     head, _, body = (await client.read_to_end()).partition(b"\r\n\r\n")
     assert b"Content-Type: application/x-ndjson" in head
-    if len(body) <= SMALL:
+    if len(body) <= BUFFERED_BYTES:
         assert b"\r\nContent-Length: %d\r\n" % len(body) in head
     else:
         assert body.endswith(b"0\r\n\r\n")
@@ -306,7 +307,7 @@ def test_stream_releases_old_values_if_memory_is_full() -> None:
     """A slow reader gets the key to resume from, and misses nothing."""
 
     async def test(server: Server) -> None:
-        keys = [b"%05d" % i for i in range(3000)]
+        keys = [b"%05d" % i for i in range(6000)]
         for key in keys:
             server.driver.put(key, b"v" * 100)
         server.table["/kv"] = {"GET": ranges.Ranges(server.gate, pin_s=0)}

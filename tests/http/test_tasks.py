@@ -102,7 +102,7 @@ def test_failure_is_reported_and_holds_up_no_other_task(run: Any) -> None:
     run(test)
 
 
-def test_many_tasks_start_in_order_over_several_iterations() -> None:
+def test_tasks_start_in_order() -> None:
     async def handler(number: int) -> None:
         started.append(number)
 
@@ -111,9 +111,6 @@ def test_many_tasks_start_in_order_over_several_iterations() -> None:
         for number in range(1000):
             tasks.create_task(handler(number))
         await asyncio.sleep(0)
-        assert 0 < len(started) < 200
-        for _ in range(10):
-            await asyncio.sleep(0)
 
     started: list[int] = []
     asyncio.run(main())

@@ -2485,4 +2485,14 @@ MUTANTS = {
         "Clients",
         ("tests/client/test_client.py::test_no_retry_is_sent_after_the_retry_window",),
     ),
+    1607: Mutant(
+        "a request that has waited is served with a revoked token",
+        "The server",
+        ("tests/node/test_postponed.py::test_read_follows_a_token_that_is_changed_meanwhile",),
+    ),
+    1608: Mutant(
+        "a write is applied again if its token changes before the response",
+        "The server",
+        ("tests/node/test_postponed.py::test_write_is_applied_once_if_its_token_is_changed",),
+    ),
 }

@@ -1,61 +1,178 @@
-"""Postponing work when an iteration of the loop takes too long."""
+"""Each kind of work has a share of every iteration of the loop. Charges stand in for the work."""
 
 import asyncio
+import gc
+import weakref
 from collections import Counter
 
 import pytest
 import uvloop
 
+from dengine._core.calls.pacing import Queue
 from dengine._server.etcd.slots import Slots
-from dengine._system import pacing
+
+pytestmark = pytest.mark.parametrize("run", [uvloop.run, asyncio.run], ids=["uvloop", "asyncio"])
+NEW, WAITERS = 40, 10  # that run in one iteration
 
 
-def test_burst_is_spread_over_iterations(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each task takes 10 ms on a fake clock. Cancelled ones must not hold up the others."""
-    now, iteration, done = 1.0, 0, Counter[int]()
-    monkeypatch.setattr(pacing, "monotonic", lambda: now)
-
-    async def work() -> None:
-        nonlocal now
-        await pacing.pace()
-        now += 0.01
-        done[iteration] += 1
-
-    async def main() -> None:
-        nonlocal iteration
-        tasks = [asyncio.create_task(work()) for _ in range(500)]
-        while tasks := [task for task in tasks if not task.done()]:
-            iteration += 1
-            assert iteration < 1000
-            if iteration > 1 and iteration % 3 == 0:
-                tasks[0].cancel()
-                tasks[-1].cancel()
-            await asyncio.sleep(0)
-
-    uvloop.run(main())
-    assert done.total() > 300
-    assert max(done.values()) <= 8
+def new_queue() -> Queue:
+    """Its share is so long that only charges count."""
+    return Queue(1000.0 * NEW)
 
 
-def test_postponed_tasks_run_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise some would starve for as long as the backlog lasts."""
-    now, order = 1.0, []
-    monkeypatch.setattr(pacing, "monotonic", lambda: now)
+async def work(queue: Queue) -> None:
+    if (turn := queue.turn()) is not None:
+        await turn
+    queue.charge(1000.0)
 
-    async def work(number: int) -> None:
-        nonlocal now
-        await pacing.pace()
-        now += 0.01
+
+async def ended_by_iteration(tasks: list[asyncio.Task[None]]) -> list[int]:
+    """Return how many tasks end in each iteration, from the first one in which any does."""
+    counts = []
+    while tasks:
+        await asyncio.sleep(0)
+        left = [task for task in tasks if not task.done()]
+        counts.append(len(tasks) - len(left))
+        tasks = left
+    return counts
+
+
+def test_burst_is_spread_over_iterations_in_order(run) -> None:
+    async def numbered(queue: Queue, number: int) -> None:
+        await work(queue)
         order.append(number)
 
+    async def main() -> list[int]:
+        queue = new_queue()
+        return await ended_by_iteration(
+            [asyncio.create_task(numbered(queue, n)) for n in range(500)]
+        )
+
+    order = []
+    assert run(main()) == [NEW] + [WAITERS] * 46
+    assert order == list(range(500))
+
+
+def test_cancelled_waiters_use_up_no_turn(run) -> None:
+    async def main() -> list[int]:
+        queue = new_queue()
+        queue.charge(queue.share_s)
+        tasks = [asyncio.create_task(work(queue)) for _ in range(1000)]
+        await asyncio.sleep(0)
+        for task in tasks[:-30]:
+            task.cancel()
+        return await ended_by_iteration(tasks[-30:])
+
+    assert run(main()) == [WAITERS] * 3
+
+
+def test_queue_has_its_share_however_busy_another_is(run) -> None:
+    async def keep_busy(queue: Queue) -> None:
+        while True:
+            queue.charge(100 * queue.share_s)
+            await queue.next_turn()
+
+    async def main() -> list[int]:
+        queue, busy = new_queue(), asyncio.create_task(keep_busy(new_queue()))
+        counts = await ended_by_iteration([asyncio.create_task(work(queue)) for _ in range(100)])
+        busy.cancel()
+        return counts
+
+    assert run(main()) == [NEW] + [WAITERS] * 6
+
+
+def test_new_work_does_not_overtake_postponed_work(run) -> None:
+    """Each client sends its next request as soon as it has a response."""
+
+    async def client(queue: Queue, number: int) -> None:
+        while served.total() < 1000:
+            await work(queue)
+            served[number] += 1
+            await asyncio.sleep(0)
+
     async def main() -> None:
-        await asyncio.gather(*map(work, range(1000)))
+        queue = new_queue()
+        await asyncio.gather(*(client(queue, number) for number in range(100)))
 
-    uvloop.run(main())
-    assert order == list(range(1000))
+    served = Counter[int]()
+    run(main())
+    assert max(served.values()) - min(served.values()) <= 1
 
 
-def test_cancelled_waiters_do_not_keep_slots() -> None:
+def test_work_that_has_its_turn_does_not_wait_again_unless_it_yields(run) -> None:
+    async def client(queue: Queue, name: str) -> None:
+        await queue.next_turn()
+        assert queue.turn() is None
+        order.append(name)
+        await queue.next_turn()
+        order.append(name)
+
+    async def main() -> None:
+        queue = new_queue()
+        await asyncio.gather(client(queue, "a"), client(queue, "b"))
+
+    order = []
+    run(main())
+    assert order == ["a", "b", "a", "b"]
+
+
+def test_kinds_get_equal_time(run) -> None:
+    async def client(queue: Queue, kind: str) -> None:
+        await queue.next_turn(kind)
+        queue.charge(queue.share_s / (32 if kind == "c" else 16))
+        order.append(kind)
+
+    async def main() -> None:
+        queue = new_queue()
+        await asyncio.gather(*(client(queue, kind) for kind in "aaaaabbcccc"))
+
+    order = []
+    run(main())
+    assert "".join(order) == "abccabccaaa"
+
+
+def test_kind_without_waiters_starts_at_once(run) -> None:
+    async def main() -> None:
+        queue = new_queue()
+        waiter = queue.next_turn("a")
+        assert queue.turn("b") is None
+        await asyncio.gather(waiter, queue.turn("a"))
+
+    run(main())
+
+
+def test_share_of_waiters_grows_with_the_rest_of_the_iteration(run) -> None:
+    """Their shortest share lets only one of them run."""
+
+    async def keep_busy() -> None:
+        while True:
+            sum(range(100_000))
+            await asyncio.sleep(0)
+
+    async def wait(queue: Queue) -> None:
+        await queue.next_turn()
+
+    async def main() -> list[int]:
+        queue, busy = Queue(1e-6), asyncio.create_task(keep_busy())
+        counts = await ended_by_iteration([asyncio.create_task(wait(queue)) for _ in range(500)])
+        busy.cancel()
+        return counts
+
+    assert len(run(main())) < 100
+
+
+def test_idle_queue_does_not_keep_its_loop(run) -> None:
+    async def main() -> weakref.ref[asyncio.AbstractEventLoop]:
+        await queue.next_turn()
+        return weakref.ref(asyncio.get_running_loop())
+
+    queue = Queue()
+    loop = run(main())
+    gc.collect()
+    assert loop() is None
+
+
+def test_cancelled_waiters_do_not_keep_slots(run) -> None:
     async def main() -> None:
         slots, entered = Slots(1), []
 
@@ -71,50 +188,4 @@ def test_cancelled_waiters_do_not_keep_slots() -> None:
         await asyncio.wait(tasks)
         assert (entered, slots.free) == ([2, 3], 1)
 
-    uvloop.run(main())
-
-
-def test_small_work_does_not_wait_behind_large(monkeypatch: pytest.MonkeyPatch) -> None:
-    now, order = 1.0, []
-    monkeypatch.setattr(pacing, "monotonic", lambda: now)
-
-    async def work(size: int) -> None:
-        nonlocal now
-        await pacing.pace(size)
-        now += 0.01
-        order.append(size)
-
-    async def main() -> None:
-        await asyncio.gather(*map(work, [1 << 20] * 500 + [100] * 3))
-
-    uvloop.run(main())
-    assert order[:15].count(100) == 3
-
-
-def test_new_work_does_not_overtake_postponed_work(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each client sends its next request as soon as it has a response."""
-    now, served = 1.0, Counter[int]()
-    monkeypatch.setattr(pacing, "monotonic", lambda: now)
-
-    async def client(number: int) -> None:
-        nonlocal now
-        while served.total() < 1000:
-            await pacing.pace()
-            now += 0.004
-            served[number] += 1
-            await asyncio.sleep(0)
-
-    async def main() -> None:
-        await asyncio.gather(*map(client, range(100)))
-
-    uvloop.run(main())
-    assert max(served.values()) - min(served.values()) <= 3
-
-
-def test_charged_work_ends_an_iteration() -> None:
-    async def main() -> None:
-        pacing.charge(2 * pacing.ITERATION_S)
-        assert pacing.must_wait()
-        await pacing.pace_small()
-
-    uvloop.run(main())
+    run(main())

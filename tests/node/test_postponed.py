@@ -8,24 +8,33 @@ import pytest
 
 import dengine
 from dengine import config
+from dengine._server import gate
 from dengine._server.http.idempotency import deadline_times
 from tests.support.cluster import Cluster, eventually, free_ports, request
 from tests.support.engines import WAIT_S, run, until
 
 pytestmark = pytest.mark.long
 HOLDING = """
-import os
-from dengine._system import pacing
-def is_held(queue):
-    return os.path.exists("hold-small" if queue.resumed > 100 else "hold")
-def must_wait(self, loop, queue, must_wait=pacing.Iteration.must_wait):
-    return must_wait(self, loop, queue) or is_held(queue)
-def resume(self, resume=pacing.Queue.resume):
-    if not is_held(self):
-        return resume(self)
-    if self.waiters:
-        open("waiting", "w").close()
-pacing.Iteration.must_wait, pacing.Queue.resume = must_wait, resume
+import asyncio, os
+from dengine._server import gate
+class Queue:
+    def __init__(self, queue, file):
+        self.queue, self.file = queue, file
+    def __getattr__(self, name):
+        return getattr(self.queue, name)
+    def turn(self, kind=None):
+        return self.next_turn() if os.path.exists(self.file) else self.queue.turn(kind)
+    def next_turn(self, kind=None):
+        return asyncio.ensure_future(self.wait())
+    async def wait(self):
+        while os.path.exists(self.file):
+            open("waiting", "w").close()
+            await asyncio.sleep(0.01)
+def init(self, init=gate.Queues.__init__):
+    init(self)
+    self.by_size = Queue(self.small, "hold-small"), Queue(self.large, "hold")
+    self.small, self.large = self.by_size
+gate.Queues.__init__ = init
 """
 LARGE = "v" * 20_000
 
@@ -59,6 +68,40 @@ def test_write_on_the_socket_does_not_overtake_a_read(tmp_path):
 
     with Holding(tmp_path, 1) as cluster:
         run(main())
+
+
+def test_renewal_on_the_socket_does_not_wait_behind_a_read(tmp_path):
+    async def main():
+        engine = dengine.Engine.open(cluster.nodes[1].data, shared=True)
+        async with engine, engine.lease() as lease:
+            await engine.put("rows/1", LARGE)
+            cluster.hold()
+            (hold_small := cluster.nodes[1].directory / "hold-small").touch()
+            read = asyncio.ensure_future(engine.txn([], [{"get": {"key": "rows/1"}}]))
+            await until("the read waits", cluster.has_waiter)
+            assert await engine._renew([lease.id], WAIT_S) == []
+            assert not read.done()
+            cluster.release()
+            hold_small.unlink()
+            await read
+
+    with Holding(tmp_path, 1) as cluster:
+        run(main())
+
+
+def test_checks_and_renewals_of_any_size_wait_behind_nothing(tmp_path):
+    [etcd] = free_ports(1)
+    with Holding(tmp_path, 1, settings={"etcd.port": etcd}) as cluster:
+        node = cluster.nodes[1]
+        cluster.hold()
+        (node.directory / "hold-small").touch()
+        for port, path in [(etcd, "/health"), *((node.health, each) for each in gate.CHECKS[:4])]:
+            assert request(port, "GET", path).status == (503 if path == "/replica" else 200)
+        ids = [*range(1 << 60, (1 << 60) + 1000)]
+        renewal = request(node.http, "POST", "/leases/renew", json.dumps({"ids": ids}).encode())
+        assert sorted(renewal.json["gone"]) == ids
+        body = "".join(json.dumps({"ID": id}) for id in ids).encode()
+        assert request(etcd, "POST", "/v3/lease/keepalive", body).body.count(b"\n") == len(ids)
 
 
 def test_status_on_the_socket_waits_only_in_the_queue_of_small_requests(tmp_path):
@@ -142,3 +185,33 @@ def test_read_follows_a_token_that_is_changed_meanwhile(tmp_path, rights, status
             cluster.release()
             assert response.result().status == status, path
             request(node.health, "DELETE", "/admin/tokens/a", None, admin)
+
+
+def test_write_is_applied_once_if_its_token_is_changed(tmp_path):
+    """Its results wait for their turn after the commit."""
+    writes = [{"put": {"key": "written", "value": "v"}}, {"get": {"key": "key"}}]
+    etcd_writes = [{"request_put": {"key": "d3JpdHRlbg=="}}, {"request_range": KEY}]
+    [etcd] = free_ports(1)
+    settings = {"access.required": True, "etcd.port": etcd}
+    with Holding(tmp_path, 1, settings=settings) as cluster, ThreadPoolExecutor(1) as thread:
+        node = cluster.nodes[1]
+        admin = {"Authorization": f"Bearer {(node.data / 'admin.token').read_text().strip()}"}
+        assert request(node.http, "PUT", "/kv/key", LARGE.encode(), admin).status == 200
+        calls = [
+            (node.http, "/txn", {"then": writes}),
+            (etcd, "/v3/kv/txn", {"success": etcd_writes}),
+        ]
+        for version, (port, path, fields) in enumerate(calls, 1):
+            token = f"/admin/tokens/t{version}"
+            made = request(node.health, "PUT", token, b'{"rights": ["read", "write"]}', admin)
+            writer = {"Authorization": f"Bearer {made.json['token']}"}
+            cluster.hold()
+            response = thread.submit(request, port, "POST", path, json.dumps(fields), writer)
+            eventually(f"{path} waits", cluster.has_waiter, WAIT_S)
+            rights = b'{"rights": ["read", "write", "watch"]}'
+            assert request(node.health, "POST", token, rights, admin).status == 200
+            cluster.release()
+            assert response.result().status == 200
+            assert (
+                request(node.http, "GET", "/item/written", None, admin).json["version"] == version
+            )

@@ -44,7 +44,7 @@ class Text(dengine.Machine):
 
 
 class Node(Gateways):
-    prelude = f"import dengine._server.response_memory as m; m.MAX_BYTES = {BOUND}"
+    prelude = f"import dengine._server.gate.memory as m; m.MAX_BYTES = {BOUND}"
 
     def kilobytes(self, field: str) -> int:
         return int((self.proc / "status").read_text().partition(field)[2].split()[1])

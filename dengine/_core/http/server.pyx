@@ -145,8 +145,9 @@ cdef class ResponseWriter:
         """Abort a response in progress if the caller's token has been changed or revoked."""
         cdef dict records = self.auth.guard.driver.core.state.tokens.records
         if self.records is not records and (self.endless or self.started):
-            self.records = records
-            if not self.caller.equals(self.current_caller()):
+            if self.caller.equals(self.current_caller()):
+                self.records = records
+            else:
                 logger.info("aborting a response to %s: the token was changed", self.caller.name)
                 self.abort()
         return 0
@@ -164,8 +165,9 @@ cdef class ResponseWriter:
     def current_caller(self) -> Caller:
         """Authenticate again, against the current token records."""
         cdef Guard guard = self.auth.guard
-        return (UNRESTRICTED if guard is None
-                else guard.authenticate(self.authorization, self.auth.certificate))
+        if guard is None or self.records is guard.driver.core.state.tokens.records:
+            return self.caller
+        return guard.authenticate(self.authorization, self.auth.certificate)
 
     def writable(self):
         if self.slot is None or not self.slot.connection.paused:

@@ -15,9 +15,6 @@ cdef extern from "Python.h":
     int PYGEN_RETURN
     int PyIter_Send(object iterator, object value, PyObject **result) except -1
 
-cdef enum:
-    STARTS = 128                # tasks that start in one iteration of the loop
-
 cdef object enter_task = asyncio._enter_task, leave_task = asyncio._leave_task
 
 
@@ -43,10 +40,7 @@ cdef class Tasks:
     def run(self):
         cdef Task task
         cdef list tasks = self.new
-        self.new = tasks[STARTS:]
-        if self.new:
-            del tasks[STARTS:]
-            self.loop.call_soon(self.run)
+        self.new = []
         for task in tasks:
             PyContext_Enter(task.context)
             try:

@@ -104,4 +104,11 @@ class EngineCalls(SharedCalls):
         retry: Literal["always", "in_session", "never"] = "always",
     ) -> Future[T]: ...
     @overload
-    def _call(self, name: str, *, convert: Callable[[Any], T], blocking: Literal[True]) -> T: ...
+    def _call(
+        self,
+        name: str,
+        *args: object,
+        convert: Callable[[Any], T],
+        timeout: float | None = None,
+        blocking: Literal[True],
+    ) -> T: ...

@@ -26,7 +26,7 @@ cdef enum:
     BIN32 = 0xC6
     ARRAY32 = 0xDD
     KEY_BYTES = 64              # what a key counts for in the size of a read
-    MAX_KEYS = 257              # so many are more than SMALL_BYTES in _system/pacing.py
+    MAX_KEYS = 257              # so many are more than SMALL in base/sizes.pxd
     HEAD = 5                    # bytes of a tag and a length
 
 cdef size_t MAX_BYTES = PAGE_BYTES
@@ -77,7 +77,7 @@ def first_page(Driver driver, dict pins, uint64_t id, of, part, limit, max_bytes
 
 
 def size_of(Driver driver, read, tuple args) -> int:
-    """Return about how many bytes a read copies, as far as `pace` tells sizes apart."""
+    """Return about how many bytes a read copies, as far as the gate tells sizes apart."""
     cdef const Item *found
     cdef size_t size = 0
     if read is scan:

@@ -12,6 +12,7 @@ from libc.string cimport memcpy, memset
 from dengine._core.base.histogram cimport count_instant
 from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, LINEARIZABLE, MAX_COMMAND, MISSING,
                                             OK, Item, Outcome, Waiter, unlikely)
+from dengine._core.base.sizes cimport BUFFERED, SMALL
 from dengine._core.calls.engine cimport error_of
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
@@ -40,8 +41,6 @@ cdef enum:
     MAX_IN_FLIGHT = 4096        # requests of one connection
     HEAVY = 32                  # weight of a call or transaction, whose result may be large
     WEIGHT_BYTES = 4096         # of a transaction's expected results, per further unit of weight
-    LARGE = 64 << 10            # bytes; a larger value or result waits for memory
-    SMALL = 16 << 10            # the same as SMALL_BYTES in _system/pacing.py
     LONG_CALL = 4 << 10         # bytes; a longer call needs a turn to be decoded
     FLUSH_BYTES = 64 << 10      # of responses, after which the transport's backpressure is checked
     POLL_BYTES = 16 << 10       # received at once while polling
@@ -50,7 +49,7 @@ cdef enum:
 cdef enum CallState:
     STARTED = 0
     NEEDS_CONSISTENCY = 1       # a read that the driver has to allow
-    POSTPONED = 2               # a large read that waits for its turn
+    POSTPONED = 2               # it waits for its turn
 
 cdef object pack = msgpack.Encoder(enc_hook=encode_model).encode
 cdef object unpack = msgpack.Decoder(tuple[str, tuple]).decode
@@ -244,7 +243,7 @@ cdef class Connection:
             pending.weight = HEAVY + size // WEIGHT_BYTES
             if size > SMALL and not self.calls.backlog.take_turn(runs_later=True):
                 return False
-            if size > LARGE:
+            if size > BUFFERED:
                 if self.calls.backlog.must_wait():
                     return False
                 pending.hold = self.calls.backlog.hold(size)
@@ -268,8 +267,9 @@ cdef class Connection:
     cdef int start_call(self, const RequestHead *head, Pending pending) except -1:
         """Return a CallState."""
         cdef const char *body = <const char *>(head + 1)
-        cdef bint is_long = head.size > LONG_CALL and body[:len(RENEWAL)] != RENEWAL
-        if is_long and not self.calls.backlog.take_turn():
+        cdef bint is_renewal = body[:min(head.size, len(RENEWAL))] == RENEWAL
+        cdef bint is_long = head.size > LONG_CALL and not is_renewal
+        if not self.calls.backlog.take_turn(SMALL + is_long, is_renewal):
             return POSTPONED
         try:
             name, args = <tuple>unpack(body[:head.size])
@@ -316,7 +316,7 @@ cdef class Connection:
             body = pack_error(error_of(self.core, outcome.status))
         elif pending.results is not None:
             body = pack(pending.results)
-            if len(body) > LARGE and not (
+            if len(body) > BUFFERED and not (
                     pending.hold or self.calls.backlog.hold(0)).keep(pending.results):
                 body = b""
         head = head_of(len(body), pending.id, outcome.revision, outcome.number, outcome.status)
@@ -371,7 +371,7 @@ cdef class Connection:
             return 0
         item = core.kv.get(key, size)
         head = head_of(0, id, core.kv.revision, 0, MISSING)
-        if item != NULL and unlikely(item.value_size > LARGE) and self.calls.backlog.must_wait():
+        if item != NULL and unlikely(item.value_size > BUFFERED) and self.calls.backlog.must_wait():
             pending = Pending.__new__(Pending)
             pending.id = id
             pending.key = key[:size]

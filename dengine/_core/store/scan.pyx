@@ -4,6 +4,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from libc.stdint cimport SIZE_MAX
 from libc.string cimport memcpy
 
+from dengine._core.base.sizes cimport SMALL
 from dengine._core.store.tree cimport (tree_drop, tree_hold, tree_next, tree_previous, tree_seek,
                                        tree_seek_below)
 
@@ -14,7 +15,6 @@ cdef enum:
     AHEAD = 6                           # items between a prefetch and its use
     PREFETCH_BYTES = 320                # of an item with its value; the CPU continues from there
     COUNT_UNDER_GIL = 1 << 17           # items counted before releasing the GIL: about 0.1 ms
-    MAX_SIZE = 16 << 10                 # the same as SMALL_BYTES in _system/pacing.py
     ITEM_BYTES = 64                     # about what the metadata of an item takes in a response
 
 
@@ -127,11 +127,11 @@ cdef class Scan:
         return taken + min(n, remaining)
 
     def size(self) -> int:
-        """Return the bytes of the remaining items and their metadata, up to about MAX_SIZE."""
+        """Return the bytes of the remaining items and their metadata, up to about SMALL."""
         cdef Cursor at = self.at
         cdef const Item *item = self.next_item
         cdef size_t size = 0, remaining = self.remaining
-        while item != self.stop and remaining and size <= MAX_SIZE:
+        while item != self.stop and remaining and size <= SMALL:
             size += ITEM_BYTES + item.key_size + (0 if self.part == KEYS else item.value_size)
             remaining -= 1
             item = tree_previous(&at) if self.reverse else tree_next(&at)

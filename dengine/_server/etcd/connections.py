@@ -4,7 +4,7 @@ This module does not know the methods. It runs a handler as a task for each call
 when the client resets the stream or disconnects.
 
 Memory: a client may send only a small window beyond what its call has read. Requests are also
-limited in total, and responses by ../response_memory.py. A connection is not read while its client
+limited in total, and responses by ../gate/memory.py. A connection is not read while its client
 is not reading.
 """
 
@@ -23,6 +23,7 @@ from string import punctuation
 from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import quote
 
+from dengine._core.calls.pacing import Queue
 from dengine._core.http.http2 import (
     CompressedError,
     OversizedError,
@@ -32,12 +33,12 @@ from dengine._core.http.http2 import (
     Usage,
 )
 from dengine._core.http.tasks import Task, Tasks
-from dengine._server import incidents
+from dengine._server import gate
 from dengine._server.etcd import errors
 from dengine._server.etcd.errors import EtcdError
 from dengine._server.etcd.protobuf_encoding import PIECE_BYTES, decode
-from dengine._server.response_memory import Hold, response_memory
-from dengine._system.pacing import iteration_of, pace, pace_small
+from dengine._server.gate import incidents
+from dengine._server.gate.memory import response_memory
 
 if TYPE_CHECKING:
     from dengine._core.http.access import Caller
@@ -45,7 +46,7 @@ if TYPE_CHECKING:
 
 SLICE = 16 << 10  # bytes of input processed at once
 WRITE_BYTES = 256 << 10  # bytes of output written at once
-SMALL = 4096  # bytes; requests and responses up to this size ignore the total limits
+UNCOUNTED_BYTES = 4096  # of a request or response; below a connection's, as calls are many more
 IDLE_TIMEOUTS = 20  # a connection without calls is closed after this many idle timeouts
 SWEEP_S = 1.0  # between checks of the timeouts, unless they are shorter
 TLS_CLOSE_S = 0.1  # during a shutdown, between checks of the connections that are closing
@@ -122,9 +123,9 @@ class Call:
         request, size = decode(message, data)
         self.hold(size)
         self.receiving = 0
-        if len(data) > SMALL:  # which spares most requests the call
+        if len(data) > UNCOUNTED_BYTES:  # which spares most requests the call
             incidents.note_size(len(data))
-        if size > SMALL and usage.received - size > self.server.max_received:
+        if size > UNCOUNTED_BYTES and usage.received - size > self.server.max_received:
             raise errors.too_many_requests()
         return request
 
@@ -135,26 +136,26 @@ class Call:
     async def receive(self, message: str, *, required: bool = False) -> Any:
         """Wait for the next request. Return None if the client has sent its last one."""
         while True:
-            if self.server.iteration.is_late(self.server.loop):
-                await pace(self.stream.unread)
+            if (turn := gate.current().turn(self.stream.unread)) is not None:
+                await turn
             request = self.poll(message, required=required)
             if request is not None or self.stream.ended:
                 return request
             await self.changed()
 
-    async def send(self, pieces: Iterator[bytes], hold: Hold | None = None) -> None:
+    async def send(self, pieces: Iterator[bytes]) -> None:
         """Encode and send a response. It is built as a whole, because its length comes first."""
+        work = gate.current()
         parts = []
         size = 0
         try:
             for piece in pieces:
                 parts.append(piece)
                 size += len(piece)
-                if hold is not None:
-                    hold.reserve(size)
+                if not work.is_stream:
+                    work.reserve(size)
                     if len(piece) >= PIECE_BYTES:
-                        await asyncio.sleep(0)
-                        await pace()
+                        await gate.step()
             self.stream.write(parts)
             if not self.endless:
                 incidents.note_size(size)
@@ -167,7 +168,7 @@ class Call:
         """Wait until a stream may produce more responses."""
         while self.stream.unsent > PIECE_BYTES:
             await self.changed()
-        await pace_small()
+        await gate.admit(gate.SMALL)
 
     def mark_endless(self) -> None:
         """Have the call end when the server stops or the client's deadline passes. Other calls end
@@ -214,7 +215,10 @@ class Call:
 
     def notify(self) -> None:
         """Handle new input, or that all responses have been sent."""
-        if self.stream.unread > SMALL and self.server.usage.received > self.server.max_received:
+        if (
+            self.stream.unread > UNCOUNTED_BYTES
+            and self.server.usage.received > self.server.max_received
+        ):
             self.abort(errors.too_many_requests())
         if self.waiter is not None and not self.waiter.done():
             self.waiter.set_result(None)
@@ -261,9 +265,7 @@ class Connection(asyncio.Protocol):
         self.since = server.sweeps  # when it last had a call, or was last paused
 
     def data_received(self, data: bytes) -> None:
-        if len(data) <= SLICE and not (
-            self.input or self.paused or self.server.iteration.is_late(self.server.loop)
-        ):
+        if len(data) <= SLICE and not (self.input or self.paused) and self.server.share.has_time():
             self.feed(data)
             if self.session.is_quiet:
                 return
@@ -303,7 +305,7 @@ class Connection(asyncio.Protocol):
             data = bytes(self.input[:SLICE])
             self.input = self.input[SLICE:] or NO_INPUT
             self.feed(data)
-            if self.server.iteration.is_late(self.server.loop):
+            if not self.server.share.has_time():
                 break
         if self.transport.is_closing():
             return
@@ -396,7 +398,7 @@ class Server:
     ) -> None:
         self.handler = handler
         self.loop = asyncio.get_running_loop()
-        self.iteration = iteration_of(self.loop)
+        self.share = Queue()  # of each iteration, for the frames of all connections
         self.tasks = Tasks(self.loop)
         http = config.http
         self.max_connections = max_connections
@@ -447,7 +449,7 @@ class Server:
                 if not isinstance(error, (ProtocolError, RuntimeError)):  # or a closed transport
                     logger.exception("internal error on a gRPC connection; closing it")
                 connection.abort()
-            if turn % 16 == 15 and self.iteration.is_late(self.loop):
+            if turn % 16 == 15 and not self.share.has_time():
                 break
         for _ in range(min(WAKES, len(self.aborted))):
             self.aborted.popleft().cancel()

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls.watch import TaskWatcher
 from dengine._core.store.scan import Part
+from dengine._server import gate
 from dengine._server.etcd.errors import UNKNOWN, EtcdError
 from dengine._server.etcd.kv import BY_CREATE
 from dengine._server.etcd.messages import (
@@ -33,8 +34,7 @@ from dengine._server.etcd.native import (
     WITH_ROWS,
 )
 from dengine._server.etcd.ranges import BATCH, BATCH_BYTES, key_value
-from dengine._server.response_memory import response_memory
-from dengine._system.pacing import pace
+from dengine._server.gate.memory import response_memory
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
@@ -118,16 +118,17 @@ class Elections:
 
     async def oldest(self, prefix: bytes) -> tuple[int, Row | None]:
         """Return the store's revision, and the row under the prefix that was created first."""
-        pin = await self.engine._pin(consistency="linearizable")
-        scan = pin.scan(prefix, part=Part.ROWS)
+        pin, scan = await gate.scan(
+            self.engine, "linearizable", lambda pin: pin.scan(prefix, part=Part.ROWS)
+        )
         first: list[tuple[int, bytes]] = []  # its create revision and key
         while not scan.ended:
-            await pace(scan.size())
             first += [
                 (row[ROW_CREATE_REVISION], row[ROW_KEY]) for row in scan.take(BATCH, BATCH_BYTES)
             ]
             first = [min(first)]
-            await asyncio.sleep(0)
+            if not scan.ended:
+                await gate.step()
         if not first:
             return pin.revision, None
         await response_memory().room()

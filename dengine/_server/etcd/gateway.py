@@ -14,7 +14,7 @@ import msgspec
 
 from dengine._core.http.access import UNRESTRICTED, Caller
 from dengine._core.http.response import Problem
-from dengine._server import incidents
+from dengine._server import gate
 from dengine._server.etcd import errors, operations
 from dengine._server.etcd.cluster import CLUSTER, SERVER
 from dengine._server.etcd.errors import EtcdError, to_etcd_error
@@ -30,9 +30,10 @@ from dengine._server.etcd.operations import Kind, Method, Operations
 from dengine._server.etcd.permissions import authorize_watch
 from dengine._server.etcd.ranges import BATCH_BYTES
 from dengine._server.etcd.watch import Watches, WatchStream
+from dengine._server.gate import incidents
+from dengine._server.gate.memory import response_memory
 from dengine._server.http.handler import AbortResponse, Request, Response, body_of, offload
 from dengine._server.http.routes import run
-from dengine._server.response_memory import current_hold, response_memory
 from dengine._server.route_table import ETCD, protected
 from dengine.errors import ClosedError, Error
 
@@ -157,7 +158,6 @@ class Gateway:
                 message,
                 caller,
                 request,
-                current_hold(),
                 partial(encoded, method.response),
             )
         except Exception as error:
@@ -249,7 +249,7 @@ async def encoded(message: str, fields: ResponseFields) -> Response:
     body = body_of(source := pieces(message, fields))
     if isinstance(body, bytes):
         return Response(body)
-    current_hold().reserve(BATCH_BYTES)
+    gate.current().reserve(BATCH_BYTES)
     return Response(while_pinned(body, source.close) if message == "RangeResponse" else body)
 
 

@@ -5,16 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls import tokens
 from dengine._core.http.access import UNRESTRICTED, Caller
-from dengine._server import incidents
+from dengine._server import gate
 from dengine._server.etcd import errors
-from dengine._server.etcd.connections import SMALL, Call, Server
+from dengine._server.etcd.connections import UNCOUNTED_BYTES, Call, Server
 from dengine._server.etcd.errors import EtcdError, to_etcd_error
 from dengine._server.etcd.messages import MemberListCall
 from dengine._server.etcd.operations import (
@@ -28,10 +28,9 @@ from dengine._server.etcd.protobuf_encoding import CODECS, pieces
 from dengine._server.etcd.ranges import has_filters
 from dengine._server.etcd.relay import Relay
 from dengine._server.etcd.watch import Watches, WatchStream
+from dengine._server.gate.memory import NoRoom, response_memory
 from dengine._server.http.admission import names_of
 from dengine._server.http.handler import Request
-from dengine._server.response_memory import Hold, response_memory
-from dengine._system.pacing import pace_small
 from dengine.errors import UnavailableError
 
 if TYPE_CHECKING:
@@ -80,11 +79,13 @@ class Grpc:
             self.check_tokens(None)
 
     async def handle(self, call: Call) -> None:
-        incidents.current.set(call)
+        stream = call.stream
+        work = gate.begin(call, stream.path.decode("latin-1"))
+        work.uncounted = UNCOUNTED_BYTES
         try:
-            stream = call.stream
+            if (turn := work.turn(0)) is not None:
+                await turn
             if stream.headers is not None:
-                await pace_small()
                 await Relay(call, self.http()).run()
             elif stream.oversized:
                 raise errors.over_limit("its metadata exceeds http.max_header_bytes")
@@ -107,6 +108,8 @@ class Grpc:
             call.finish(to_etcd_error(error))
         else:
             call.finish()
+        finally:
+            work.release()
 
     async def unary(self, call: Call, method: Method) -> None:
         name = method.message
@@ -116,28 +119,27 @@ class Grpc:
             caller = await self.admit(call, method, stale=is_serializable(name, request))
         if method.kind is BLOCKING:
             call.mark_endless()
-        if is_plain(name, request):  # the most frequent calls skip the reservation
-            found = await self.operations.call(method, request, caller)
-            if name == "Put" or not self.memory.is_scarce():
-                call.stream.write([CODECS[method.response].encode(found)])
-                return
-            del found
+        if is_plain(name, request):  # the most frequent calls skip the limits, unless they are met
+            with suppress(NoRoom):
+                found = await self.operations.call(method, request, caller)
+                if name == "Put" or not self.memory.is_scarce():
+                    call.stream.write([CODECS[method.response].encode(found)])
+                    return
+                del found
         if name == "MemberList":
             tls = call.connection.transport.get_extra_info("sslcontext")
             request = MemberListCall(secure=tls is not None)
-        with Hold() as hold:
-            hold.small = SMALL
-            await self.operations.serve(
-                method,
-                request,
-                caller,
-                self.credentials(call),
-                hold,
-                lambda found: call.send(pieces(method.response, found), hold),
-            )
+        await self.operations.serve(
+            method,
+            request,
+            caller,
+            self.credentials(call),
+            lambda found: call.send(pieces(method.response, found)),
+        )
 
     async def streaming(self, call: Call, method: Method) -> None:
         caller = UNRESTRICTED
+        gate.current().is_stream = True
         call.mark_endless()
         call.stream.start()  # some clients wait for the headers
         if self.operations.admission is not None:
@@ -209,7 +211,7 @@ class Grpc:
             if not watch:
                 return
             await asyncio.sleep(HEALTH_S)
-            await pace_small()
+            await gate.admit(0)
 
     # ---------------------------------------------------------------------------- authentication
     async def admit(self, call: Call, method: Method, *, stale: bool) -> Caller:

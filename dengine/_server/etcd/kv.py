@@ -7,7 +7,6 @@ etcd operation may need several native operations, or none.
 
 from __future__ import annotations
 
-import asyncio
 import heapq
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -20,14 +19,12 @@ from dengine._core.store.txn import (
     MAX_READ_BYTES,
     MAX_READ_KEYS,
     ROW_BYTES,
-    estimate_results,
-    evaluate,
 )
 from dengine._core.store.txn_builder import check_put, check_puts
 from dengine._model.outcomes import failure
 from dengine._recipes.locks import is_lock_key
 from dengine._security.permissions import restricted
-from dengine._server import incidents
+from dengine._server import gate
 from dengine._server.etcd.errors import (
     INVALID,
     UNAVAILABLE,
@@ -75,9 +72,8 @@ from dengine._server.etcd.ranges import (
     rows_needed,
     select,
 )
+from dengine._server.gate import incidents
 from dengine._server.http.handler import offload
-from dengine._server.response_memory import current_hold, reserve_results
-from dengine._system.pacing import TINY_BYTES, pace
 from dengine.errors import CompactedError, LeaseLostError, RequestError
 
 if TYPE_CHECKING:
@@ -142,7 +138,7 @@ class Keys:
         size = OPERATION_BYTES * sum(
             1 + (len(each.request_txn.compare) if each.request_txn else 0) for each in operations
         )
-        await pace(size)
+        await gate.admit(size)
         await offload(size, check, request, self.max_operations)
         if not any(each.request_put and each.request_put.lease for each in operations):
             caller = UNRESTRICTED  # with ignore_lease, a key only keeps its lease
@@ -337,10 +333,15 @@ class Plan:
             for each in operations
             if each.request_range is not None and each.request_range.revision > 0
         ]
-        if not (preserving or ranges or self.policy):
+        if not (preserving or ranges):
             return
-        pin = await self.engine._pin(consistency=self.policy or "linearizable")
-        for key in {put.key for put in preserving}:
+        keys = {put.key for put in preserving}
+        pin = await gate.read(
+            self.engine,
+            self.policy or "linearizable",
+            lambda pin: sum(pin.scan(b"", *bounds(key, b"")).size() for key in keys),
+        )
+        for key in keys:
             row = next(pin.scan(b"", *bounds(key, b""), part=Part.ROWS), None)
             self.current_rows[key] = row
             self.count_read(0 if row is None else len(row[ROW_VALUE]))
@@ -356,14 +357,14 @@ class Plan:
     async def read_historical(self, pin: Pin, request: RangeRequest) -> RangeResponse:
         """Read a range at an earlier revision, within a transaction's read limits."""
         self.count_read(0)
-        await asyncio.sleep(0)
+        await gate.step()
         found = await select(self.engine, pin, bounds(request.key, request.range_end), request)
         kvs = []
         for kv in found.get("kvs", ()):
             self.count_read(len(kv["key"]) + len(kv["value"]))
             kvs.append(kv)
             if len(kvs) % BATCH == 0:
-                await asyncio.sleep(0)
+                await gate.step()
         return {**found, "kvs": kvs}
 
     def count_read(self, size: int) -> None:
@@ -372,7 +373,7 @@ class Plan:
         self.read_bytes += size
         if self.read_keys > MAX_READ_KEYS or self.read_bytes > MAX_READ_BYTES:
             raise to_etcd_error(failure("TOO_MUCH_AT_ONCE"))
-        current_hold().reserve(self.read_bytes + self.read_keys * ROW_BYTES)
+        gate.current().reserve(self.read_bytes + self.read_keys * ROW_BYTES)
 
     def command(self, txn: TxnRequest) -> tuple[bytes, Branch, Branch]:
         """Return the native command, and the branches for success and failure."""
@@ -393,15 +394,11 @@ class Plan:
     async def run(self, txn: TxnRequest, size: int, caller: Caller) -> TxnResponse | None:
         """Return the response fields, or None, without writing, if `current_rows` are stale."""
         command, then, otherwise = await offload(size, self.command, txn)
-        command = await restricted(self.engine, caller, command)
-        if (result_bytes := estimate_results(self.engine._driver.core.kv, command)) > TINY_BYTES:
-            await pace(result_bytes)
-        keep = reserve_results(self.engine, command)
         try:
-            found: TxnResult = (
-                TxnResult(*evaluate(self.engine._driver.core.kv, command))
+            found = await (
+                gate.evaluate(self.engine, self.policy, command)
                 if self.policy
-                else await self.engine._commit(Write(command, keep))
+                else gate.commit(self.engine, caller, command)
             )
         except LeaseLostError:
             raise await attach_error(
@@ -421,8 +418,6 @@ class Plan:
         taken = then if succeeded else otherwise
         if taken.error is not None:
             raise taken.error
-        if result_bytes > TINY_BYTES and not self.policy:
-            await pace(result_bytes)
         results = Results(values)
         responses = await offload(size, lambda: [read(results) for read in taken.reads])
         results.set_revision(found.revision)

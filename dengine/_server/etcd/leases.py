@@ -9,10 +9,10 @@ from dengine._core.calls import leases
 from dengine._security.permissions import (
     WRITE,
     forbidden_lease,
-    read_lease,
     renew_leases,
     revoke_lease,
 )
+from dengine._server import gate
 from dengine._server.etcd.errors import (
     INVALID,
     OUT_OF_RANGE,
@@ -21,8 +21,7 @@ from dengine._server.etcd.errors import (
     no_lease,
     over_limit,
 )
-from dengine._server.response_memory import current_hold
-from dengine._system.pacing import pace
+from dengine._server.http.leases import read_lease
 from dengine.errors import ConflictError
 
 if TYPE_CHECKING:
@@ -127,13 +126,13 @@ class Leases:
 
     async def all(self, _: LeaseLeasesRequest) -> LeaseLeasesResponse:
         ids: list[int] = []
-        await self.engine._pin(consistency="linearizable")
+        await gate.read(self.engine, "linearizable", lambda _: gate.LARGE)
         while True:
-            await pace()
             found = await leases.leases(
                 self.engine, ids[-1] if ids else 0, PAGE, consistency="eventual"
             )
             ids += [id for id, *_ in found]
-            current_hold().reserve(len(ids) * ID_BYTES)
+            gate.current().reserve(len(ids) * ID_BYTES)
             if len(found) < PAGE:
                 return {"leases": ({"ID": id} for id in ids)}
+            await gate.step()

@@ -142,6 +142,7 @@ class Locks:
             queue.leave(key, first)
             if not queue.waiters:
                 queue.task.cancel()
+                del queue.task  # its CancelledError will refer to the queue
                 if self.queues.get(prefix) is queue:
                     del self.queues[prefix]
         pin = await self.engine._pin(consistency="linearizable")  # the queue may lag behind

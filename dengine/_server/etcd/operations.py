@@ -7,7 +7,7 @@ JSON, Protocol Buffers or HTTP.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -16,6 +16,7 @@ from dengine._core.calls import history
 from dengine._core.http.access import UNRESTRICTED, Caller
 from dengine._model.outcomes import failure
 from dengine._security.tokens import token_error
+from dengine._server import gate
 from dengine._server.etcd.cluster import Members, Quorum
 from dengine._server.etcd.deletions import Deletions
 from dengine._server.etcd.election import Elections
@@ -32,7 +33,6 @@ from dengine._server.etcd.locks import Locks
 from dengine._server.etcd.permissions import CHECKS
 from dengine._server.etcd.ranges import may_be_large
 from dengine._server.etcd.slots import Slots
-from dengine._server.response_memory import Hold
 from dengine._server.route_table import ETCD, RULES
 
 if TYPE_CHECKING:
@@ -176,7 +176,6 @@ class Operations:
         request: Any,
         caller: Caller,
         credentials: Request,
-        hold: Hold,
         encode: Callable[[ResponseFields], Awaitable[T]],
     ) -> Awaitable[T]:
         """Run `call` and encode its response, within the limits on calls and on memory.
@@ -185,20 +184,23 @@ class Operations:
         """
 
         async def attempt() -> T:
-            if caller is UNRESTRICTED:
-                found = await self.call(method, request, caller)
-            else:
-                found = await self.call_with_current_token(method, request, credentials)
-            hold.is_final = name not in REPEATABLE
-            return await encode(found)
+            admitted = caller
+            while True:
+                if caller is not UNRESTRICTED:
+                    admitted = await self.admit(method, credentials, stale=True)
+                    work.watch_caller(admitted, credentials.current_caller)
+                with suppress(gate.CallerChanged):
+                    found = await self.call(method, request, admitted)
+                    work.is_final = name not in REPEATABLE
+                    return await encode(found)
 
         async def in_slot() -> T:
             async with self.slots[name]:
                 return await attempt()
 
-        name = method.message
+        name, work = method.message, gate.current()
         limited = name in AT_ONCE and (name != "Range" or may_be_large(self.engine, request))
-        return hold.run(in_slot if limited else attempt, WAIT_S)
+        return work.run(in_slot if limited else attempt, WAIT_S)
 
     async def call(self, method: Method, request: EtcdRequest, caller: Caller) -> ResponseFields:
         """Return the response to a request of a UNARY or BLOCKING method."""
@@ -210,16 +212,6 @@ class Operations:
             handler(request, caller) if method.message in TAKES_CALLER else handler(request)
         )
         return self.with_header(found)
-
-    async def call_with_current_token(
-        self, method: Method, request: EtcdRequest, credentials: Request
-    ) -> ResponseFields:
-        """Like `call`, but a read starts again if its token was changed or revoked meanwhile."""
-        while True:
-            caller = await self.admit(method, credentials, stale=True)
-            found = await self.call(method, request, caller)
-            if caller.equals(credentials.current_caller()) or not is_read(method.message, request):
-                return found
 
     async def call_each(
         self, method: Method, requests: Sequence[EtcdRequest], caller: Caller
@@ -289,10 +281,6 @@ class Operations:
                 INVALID, "etcdserver: authentication failed, invalid user ID or password"
             )
         return {"token": token}
-
-
-def is_read(message: str, request: Any) -> bool:
-    return message in REPEATABLE or (message == "Txn" and read_policy(request) is not None)
 
 
 def is_serializable(message: str, request: Any) -> bool:

@@ -20,8 +20,8 @@ from dengine._server.etcd.gateway import Gateway, translate_problem
 from dengine._server.etcd.native import (
     current_revision,
 )
+from dengine._server.gate.incidents import address_of
 from dengine._server.http.routes import Routes
-from dengine._server.incidents import address_of
 from dengine._server.route_table import HEALTH, protected
 from dengine._system.logs import LogRateLimiter, with_count
 from dengine.config._schema import HISTORY_BYTES

@@ -11,9 +11,10 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dengine._core.calls import history
+from dengine._core.calls.pacing import SMALL_BYTES
 from dengine._core.store.scan import Part
 from dengine._core.store.txn import results_size
-from dengine._server import incidents
+from dengine._server import gate
 from dengine._server.etcd.errors import compacted, future_revision, no_key
 from dengine._server.etcd.native import (
     ROW_CREATE_REVISION,
@@ -22,11 +23,11 @@ from dengine._server.etcd.native import (
     ROW_VALUE,
     ROW_VERSION,
 )
-from dengine._server.response_memory import Hold, current_hold
-from dengine._system.pacing import SMALL_BYTES, TINY_BYTES, pace
+from dengine._server.gate import incidents
+from dengine._server.gate.memory import Hold
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import Consistency, EngineBase
     from dengine._core.calls.history import Row
     from dengine._core.store.kv import Pin
     from dengine._server.etcd.messages import (
@@ -103,14 +104,16 @@ async def read_range(engine: EngineBase, request: RangeRequest) -> RangeResponse
     """Handle a RangeRequest. The header carries the revision of the state that was read."""
     if not (key := request.key):
         raise no_key()
-    pin = await engine._pin(consistency="eventual" if request.serializable else "linearizable")
-    header: Header = {"revision": pin.revision + 1}
+    consistency: Consistency = "eventual" if request.serializable else "linearizable"
     if request.range_end or request.revision > 0 or request.count_only or has_filters(request):
         span = bounds(key, request.range_end)
-        return {"header": header, **await select(engine, pin, span, request)}
-    scan = pin.scan(b"", key, key + b"\0", part=ROWS)  # the common case: one key
-    if (size := scan.size()) > TINY_BYTES:
-        await pace(size)
+        pin = await gate.read(engine, consistency, lambda pin: size_of(pin, span, request))
+        return {
+            "header": {"revision": pin.revision + 1},
+            **await select(engine, pin, span, request),
+        }
+    pin, scan = await gate.row(engine, consistency, key)  # the common case
+    header: Header = {"revision": pin.revision + 1}
     row = next(scan, None)
     return (
         {"header": header}
@@ -128,11 +131,8 @@ async def select(
 ) -> RangeResponse:
     """Return the fields of a RangeResponse. `kvs` reads the values lazily."""
     limit = 0 if request.count_only else rows_needed(request)
-    view = View(pin, span, current_hold())
-    size = None if request.revision > 0 else size_of(pin, span)
-    if size is None or size > SMALL_BYTES:
-        incidents.note_range(*span)
-    await pace(size)
+    view = View(pin, span, gate.current())
+    incidents.note_range(*span)
     if request.revision > 0:
         check_revision(engine, request.revision, pin.revision)
     if 0 < request.revision <= pin.revision:
@@ -158,8 +158,7 @@ async def select(
             ]
         )
         view.reserve(runs[-1])
-        await asyncio.sleep(0)
-        await pace(size)
+        await gate.step(results_size(rows))
     merged: Iterable[PartialRow] = heapq.merge(
         *runs, key=SORT_KEYS[request.sort_target], reverse=request.sort_order == DESCEND
     )
@@ -168,8 +167,10 @@ async def select(
     return range_fields(request, merged, sum(map(len, runs)), count)
 
 
-def size_of(pin: Pin, span: Bounds) -> int:
+def size_of(pin: Pin, span: Bounds, request: RangeRequest) -> int:
     """Return `Scan.size` of a whole range, as etcd counts its keys whatever the limit."""
+    if request.revision > 0:
+        return gate.LARGE
     return 0 if span.empty else pin.scan(b"", *span, part=ROWS).size()
 
 
@@ -178,7 +179,7 @@ def may_be_large(engine: EngineBase, request: RangeRequest) -> bool:
     if not (request.key and request.range_end):
         return False
     span = bounds(request.key, request.range_end)
-    return request.revision > 0 or size_of(engine._driver.core.kv.pin(), span) > SMALL_BYTES
+    return size_of(engine._driver.core.kv.pin(), span, request) > SMALL_BYTES
 
 
 def with_values(pin: Pin, rows: Iterable[PartialRow]) -> Iterator[PartialRow]:
@@ -223,8 +224,7 @@ class View:
                 self.reserve(rows)
             if self.past.ended:
                 return
-            await asyncio.sleep(0)
-            await pace()
+            await gate.step()
 
     def count(self) -> int:
         now = self.pin.scan(b"", *self.span, part=Part.KEYS).count()

@@ -14,7 +14,7 @@ from typing import Any
 
 from httptools import HttpResponseParser
 
-from dengine._server.etcd.connections import SMALL, Call
+from dengine._server.etcd.connections import UNCOUNTED_BYTES, Call
 from dengine._server.etcd.errors import UNAVAILABLE, EtcdError
 
 # Headers that describe one HTTP/1.1 connection, or how a body is sent over it.
@@ -97,7 +97,7 @@ class Relay(asyncio.Transport):
     def write(self, data: bytes | bytearray | memoryview) -> None:
         self.parser.feed_data(data)
         self.call.connection.mark()
-        if self.stream.unsent > SMALL and not self.paused:
+        if self.stream.unsent > UNCOUNTED_BYTES and not self.paused:
             self.paused = True
             self.protocol.pause_writing()
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls import history
 from dengine._core.calls.watch import TaskWatcher
-from dengine._server import incidents
+from dengine._server import gate
 from dengine._server.etcd.native import (
     ROW_MOD_REVISION,
     ROW_VALUE,
@@ -28,8 +28,8 @@ from dengine._server.etcd.native import (
 from dengine._server.etcd.permissions import authorize_watch
 from dengine._server.etcd.ranges import View, bounds, key_value, shortened
 from dengine._server.etcd.slots import Slots
-from dengine._server.response_memory import response_memory
-from dengine._system.pacing import is_late, pace, pace_small
+from dengine._server.gate import incidents
+from dengine._server.gate.memory import response_memory
 from dengine.errors import AccessError, CompactedError
 
 if TYPE_CHECKING:
@@ -192,7 +192,7 @@ class WatchStream:
         shared: Watches,
         caller: Caller,
         receive: Callable[[], WatchRequest | None],
-        room: Callable[[], Awaitable[None]] = pace_small,
+        room: Callable[[], Awaitable[None]] = lambda: gate.admit(gate.SMALL),
     ) -> None:
         self.shared = shared
         self.engine = shared.operations.engine
@@ -234,10 +234,10 @@ class WatchStream:
                         if response := self.respond(request):
                             yield response
                     if self.ready and next(iter(self.ready)).is_behind:
-                        await pace()
+                        await gate.admit(gate.LARGE)
                     while self.memory.is_full():
                         await self.memory.room()
-                        await pace_small()
+                        await gate.admit(gate.SMALL)
                     for response in self.work():
                         yield response
                         del response  # or it would stay in memory until the next one
@@ -246,7 +246,7 @@ class WatchStream:
                     else:
                         self.idle = loop.create_future()
                         await self.idle
-                await pace_small()
+                await gate.admit(gate.SMALL)
                 lost.result()
         finally:
             if not lost.cancel():
@@ -257,7 +257,7 @@ class WatchStream:
             while self.watches:
                 self.watches.popitem()[1].close()
                 if self.watches:
-                    await pace_small()
+                    await gate.admit(gate.SMALL)
 
     async def skip_unchanged(self, create: WatchCreateRequest) -> None:
         """If a watch starts before the history but has missed nothing, start it there instead."""
@@ -268,7 +268,7 @@ class WatchStream:
             return
         async with self.shared.checks:
             for _ in range(ATTEMPTS):
-                await pace()
+                await gate.admit(gate.LARGE)  # first, as the pin must not be older than `base`
                 base = history_base(self.engine)
                 if self.shared.operations.deletions.may_have(span, since, base):
                     return
@@ -278,7 +278,7 @@ class WatchStream:
                     for rows in view.batches(None):
                         if any(row[ROW_MOD_REVISION] > since for row in rows):
                             return
-                        await asyncio.sleep(0)
+                        await gate.step()
                     if base == history_base(self.engine):
                         create.start_revision = base + 2
                         return
@@ -295,7 +295,7 @@ class WatchStream:
 
     def work(self) -> Iterator[WatchResponse]:
         """Yield some of the responses that are due."""
-        loop = asyncio.get_running_loop()
+        queue = gate.current().small
         for _ in range(len(self.ready)):
             watch, _ = self.ready.popitem(last=False)
             found = watch.step()
@@ -306,7 +306,7 @@ class WatchStream:
             if found is not None:
                 for part in fragments(found) if watch.fragment else [found]:
                     yield self.response(watch.number, watch.sent, part)
-            if watch.waiter is None or is_late(loop) or self.memory.is_full():
+            if watch.waiter is None or not queue.has_time() or self.memory.is_full():
                 break  # it is catching up, or time or memory is used up
         if self.wants_progress and not self.ready:
             yield from self.progress()

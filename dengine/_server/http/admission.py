@@ -21,9 +21,9 @@ from dengine._model.outcomes import OUTCOMES
 from dengine._security.callers import OPERATOR, find_caller, parse_authorization
 from dengine._security.permissions import forbidden
 from dengine._security.tokens import OPERATOR_NAME, hashed, token_error
+from dengine._server import gate
 from dengine._server.http.handler import (
     PUTS_PATH,
-    CallerChanged,
     Handler,
     Request,
     Response,
@@ -103,10 +103,11 @@ class Admission:
             rule.check(caller)
         except AccessError as error:
             return error_response(error, "forbidden")
+        gate.current().watch_caller(caller, request.current_caller)
         try:
             response = handler(replace(request, caller=caller))
             return await response if isawaitable(response) else response
-        except CallerChanged:
+        except gate.CallerChanged:
             return await self.admit(rule, handler, stale, request)
 
     async def identify(self, request: Request, *, stale: bool) -> Caller | None:

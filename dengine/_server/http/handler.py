@@ -30,7 +30,7 @@ from dengine._core.http.access import UNRESTRICTED, Caller
 from dengine._core.http.request import query_parameters
 from dengine._core.http.response import REASONS, Problem
 from dengine._model.outcomes import OUTCOMES, sentence
-from dengine._server.incidents import Origin
+from dengine._server.gate.incidents import Origin
 from dengine.errors import Error, RequestError, TooLargeError
 
 KEY = re.compile(r"[!-~]{1,255}")
@@ -56,11 +56,6 @@ class Request(msgspec.Struct, frozen=True):
         target = f"{self.path}?{self.query}" if self.query else self.path
         return Origin(self.method, self.caller.name, self.peer, target)
 
-    def require_same_caller(self) -> None:
-        """For a read that has waited: start it again if its token was changed or revoked."""
-        if not self.caller.equals(self.current_caller()):
-            raise CallerChanged
-
     def parameters(self, *names: str) -> dict[str, str]:
         """Return the query parameters. Raise RequestError for unknown or repeated ones."""
         return {
@@ -85,10 +80,6 @@ class Response(msgspec.Struct, frozen=True):
     # The calls that a client combined in the request, by the metrics' route, status and code.
     calls: Mapping[tuple[str, int, str], int] = {}
     audited: Mapping[str, object] = {}  # further fields for the audit log
-
-
-class CallerChanged(Exception):
-    """The request must be admitted again. It has had no effect."""
 
 
 class AbortResponse(Exception):

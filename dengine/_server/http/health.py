@@ -21,6 +21,7 @@ from dengine._core.http.server import Connection, HttpServer
 from dengine._security.audit import Audit
 from dengine._security.tls import EXPIRY_WARNING_S
 from dengine._security.tokens import redacted
+from dengine._server.gate.incidents import recent_refusals
 from dengine._server.http.admission import Admission
 from dengine._server.http.handler import Handler, Request, Response, as_json, problem_response
 from dengine._server.http.metrics import CONTENT_TYPE, Metrics, Requests, Status
@@ -28,10 +29,8 @@ from dengine._server.http.page import Page
 from dengine._server.http.ranges import flag
 from dengine._server.http.routes import Respond, Routes, Table
 from dengine._server.http.tokens import Tokens
-from dengine._server.incidents import recent_refusals
 from dengine._server.route_table import HEALTH, protected
 from dengine._system.files import Files
-from dengine._system.pacing import pace_small
 from dengine.errors import Error, OutcomeUnknownError, RequestError
 
 if TYPE_CHECKING:
@@ -202,8 +201,7 @@ class Health:
             ],
         }
 
-    async def send_metrics(self, _: Request) -> Response:
-        await pace_small()
+    def send_metrics(self, _: Request) -> Response:
         return Response(self.metrics.text(), CONTENT_TYPE)
 
     def check_response(self, is_ok: Callable[[], bool]) -> Response:
@@ -322,7 +320,6 @@ async def pieces(files: Files, path: str) -> AsyncGenerator[bytes, None]:
     file = await asyncio.to_thread(open, path, "rb", opener=files.open)
     try:
         while piece := await asyncio.to_thread(file.read, PIECE):
-            await pace_small()  # many reads can end in one iteration
             yield piece
     finally:
         asyncio.get_running_loop().run_in_executor(None, file.close)

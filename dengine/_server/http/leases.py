@@ -11,24 +11,24 @@ import msgspec
 
 from dengine._core.calls import leases
 from dengine._core.calls.engine import EngineBase
-from dengine._core.http.access import Permission
+from dengine._core.http.access import Caller, Permission
 from dengine._core.http.body import without_bom
 from dengine._model.arguments import check_ttl
+from dengine._model.types import Consistency
 from dengine._security.permissions import (
     authorize,
     forbidden_lease,
-    read_lease,
     renew_leases,
     revoke_lease,
 )
+from dengine._server import gate
 from dengine._server.http.handler import Request, Response, idempotency_key, problem_response
 from dengine._server.http.ranges import abbreviated, consistency, number, text_of
-from dengine._system.pacing import SMALL_BYTES, pace
 from dengine.errors import RequestError
 
 PAGE = 1000  # leases per response if no limit is given
 MAX_PAGE = 10_000
-LEASE_BYTES = 64  # about what a lease takes in a page
+LEASE_BYTES = 64  # about what a lease takes in a page, or a key in a lease
 
 
 class BinaryKey(TypedDict):
@@ -108,7 +108,6 @@ class Leases:
     async def get(self, request: Request) -> Response:
         params = request.raw_parameters("consistency")
         found = await read_lease(self.engine, request.caller, id_of(request), consistency(params))
-        request.require_same_caller()
         if found is None:
             return missing("lease", self.engine)
         id, ttl, left, keys = found
@@ -130,9 +129,7 @@ class Leases:
         start = number("start", params, 2**63 - 1) or 1
         limit = number("limit", params, MAX_PAGE)
         limit = PAGE if limit is None else limit
-        await self.engine._pin(consistency=consistency(params))
-        await pace(limit * LEASE_BYTES)
-        request.require_same_caller()
+        await gate.read(self.engine, consistency(params), lambda _: limit * LEASE_BYTES)
         found = await leases.leases(self.engine, start - 1, limit + 1, consistency="eventual")
         summaries = [
             LeaseSummary(id, seconds(ttl), seconds(left), count) for id, ttl, left, count in found
@@ -146,11 +143,7 @@ class Leases:
         if not key:
             raise RequestError("key must not be empty; use /item/KEY")
         authorize(request.caller, "get", key)
-        # In two steps, or all reads that wait together would copy their values at once.
-        pin = await self.engine._pin(consistency=consistency(params))
-        if (size := pin.scan(b"", key, key + b"\0").size()) > SMALL_BYTES:
-            await pace(size)
-            request.require_same_caller()
+        await gate.row(self.engine, consistency(params), key)
         found = await leases.item(self.engine, key, consistency="eventual")
         if found is None:
             return missing("key", self.engine)
@@ -169,6 +162,21 @@ class Leases:
 
     def respond(self, value: object) -> Response:
         return Response(msgspec.json.encode(value), headers=revision(self.engine))
+
+
+async def read_lease(
+    engine: EngineBase, caller: Caller, id: int, consistency: Consistency | None
+) -> tuple[int, int, int, list[bytes]] | None:
+    """Return what `leases.lease` does, or raise AccessError."""
+    await engine._pin(consistency=consistency)
+    summaries = await leases.leases(engine, id - 1, 1, consistency="eventual")
+    await gate.admit(sum(count * LEASE_BYTES for each, _, _, count in summaries if each == id))
+    found = await leases.lease(engine, id, consistency="eventual")
+    if found is not None:
+        _, _, _, keys = found
+        if not all(caller.may(Permission.READ, key) for key in keys):
+            raise forbidden_lease(caller, Permission.READ, id)
+    return found
 
 
 def only_post(_: Request) -> Response:

@@ -22,6 +22,7 @@ from dengine._model.arguments import check_ttl
 from dengine._model.names import WAITERS
 from dengine._recipes import backend, locks
 from dengine._security.permissions import authorize, restricted
+from dengine._server import gate
 from dengine._server.http.handler import Request, Response, idempotency_key, problem_response
 from dengine._server.http.leases import fields, lease_id, missing, revision
 from dengine._server.http.ranges import number
@@ -171,7 +172,7 @@ class Locks:
             raise RequestError("key and token are required; send ?key=NAME/lock@ID&token=N")
         prefix = name + separator
         authorize(request.caller, "keys", prefix=prefix)
-        pin = await self.engine._pin(consistency="linearizable")
+        pin, _ = await gate.row(self.engine, "linearizable", key)
         ahead, read_at, orphan = predecessor(self.engine._driver, pin, prefix, key, token)
         position = QueuePosition(
             ahead is not None, quote(ahead[len(prefix) :]) if ahead else None, orphan

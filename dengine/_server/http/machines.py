@@ -16,6 +16,8 @@ from dengine._core.http.body import without_bom
 from dengine._model.names import MSGPACK
 from dengine._model.outcomes import failure
 from dengine._security.permissions import authorize
+from dengine._server import gate
+from dengine._server.gate.memory import require_room
 from dengine._server.http.handler import (
     Request,
     Response,
@@ -25,8 +27,6 @@ from dengine._server.http.handler import (
 )
 from dengine._server.http.leases import revision
 from dengine._server.http.ranges import consistency
-from dengine._server.response_memory import current_hold, require_room
-from dengine._system.pacing import SMALL_BYTES, TINY_BYTES, pace_small
 from dengine._values.records import encode_model
 from dengine.errors import Error, Refused, RequestError
 
@@ -67,12 +67,13 @@ class Machines:
 
     async def call(self, request: Request) -> Response:
         machine, name = method_of(request)
+        work = gate.current()
         try:
             policy = consistency(request.raw_parameters("consistency"))
             changes = self.changes(machine, name)
             authorize(request.caller, "command" if changes else "query")
             require_room()
-            current_hold().reserve(self.sizes.get((machine, name), 0))
+            work.reserve(self.sizes.get((machine, name), 0))
             core = self.engine._driver.core  # the runner would go on, as in an Engine
             if changes and core.unavailable:
                 raise failure("PROPOSED_NOTHING")
@@ -91,10 +92,8 @@ class Machines:
         except Error as error:
             summary = getattr(error, "summary", None)  # set for an exception in a query
             return error_response(error if summary is None else RequestError(summary), "bad_call")
-        if not changes:
-            request.require_same_caller()
-        if self.sizes.get((machine, name), SMALL_BYTES) > TINY_BYTES:
-            await pace_small()  # the result holds memory, so it does not wait behind large reads
+        work.is_final = changes
+        await gate.admit(gate.SMALL)  # the result holds memory, so it waits behind no large read
         packed = request.headers.get("accept") == MSGPACK
         try:
             body = (msgspec.msgpack if packed else msgspec.json).encode(
@@ -108,8 +107,8 @@ class Machines:
             )
         self.sizes[machine, name] = len(body)
         if not changes:
-            current_hold().reserve(len(body))
-        elif current_hold().keep([body]) is None:  # a retry with its Idempotency-Key can get it
+            work.reserve(len(body))
+        elif work.keep([body]) is None:  # a retry with its Idempotency-Key can get it
             what = "this node has no memory for the command's result"
             return error_response(failure("OUTCOME_UNKNOWN", what=what), "bad_call")
         return Response(

@@ -12,8 +12,10 @@ from typing import TYPE_CHECKING, cast
 import msgspec
 
 from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.pacing import BUFFERED_BYTES
+from dengine._core.http import listing
 from dengine._core.http.headers import prefers
-from dengine._core.http.listing import Export, listing
+from dengine._core.http.listing import Export
 from dengine._core.http.request import query_parameters
 from dengine._core.http.response import Problem
 from dengine._core.store.kv import Pin
@@ -22,10 +24,10 @@ from dengine._local.ranges import Range
 from dengine._model.arguments import CONSISTENCIES
 from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, PAGE_ITEMS
 from dengine._security.permissions import authorize
-from dengine._server import incidents
+from dengine._server import gate
+from dengine._server.gate import incidents
+from dengine._server.gate.memory import require_room, response_memory
 from dengine._server.http.handler import Request, Response, error_response
-from dengine._server.response_memory import SMALL, require_room, response_memory
-from dengine._system.pacing import SMALL_BYTES, pace
 from dengine.errors import Error, OverloadedError, RequestError, UnavailableError
 
 if TYPE_CHECKING:
@@ -63,11 +65,15 @@ class Ranges:
         self.pin_s = pin_s
 
     async def __call__(self, request: Request) -> Response | Problem:
+        def scan_of(pin: Pin) -> Scan[object]:
+            part = KEYS if query.keys or query.count else PAIRS
+            return pin.scan(prefix, start, end, limit=query.limit, reverse=query.reverse, part=part)
+
         try:
             query = parse_query(request)
             prefix, start, end = query.prefix, query.start, query.end
             authorize(request.caller, "items", None, prefix, start, end)
-            pin = await self.engine._pin(consistency=query.consistency)
+            pin, scan = await gate.scan(self.engine, query.consistency, scan_of)
         except RequestError as error:
             return error_response(error, "bad_query")
         except Error as error:
@@ -75,22 +81,21 @@ class Ranges:
         export = None
         if query.export:  # writes may have been applied since that pin was taken
             pin, export = self.engine._driver.core.kv.pin(), Export(self.engine._driver)
+            scan = scan_of(pin)
         headers = {"Vary": "Accept", "Dengine-Revision": str(pin.revision)}
-        part = KEYS if query.keys or query.count else PAIRS
-        scan = pin.scan(prefix, start, end, limit=query.limit, reverse=query.reverse, part=part)
-        if (size := scan.size()) > SMALL_BYTES:
-            await pace(size)
         if query.count:
             body = await count_response(Range(prefix, start, end, query.limit), pin)
             return Response(body, headers=headers)
         if not query.lines:
-            items = listing(scan, MAX_PAGE_ITEMS, PAGE_BYTES)
-            body = b'{"items":[%b],%b' % (items, summary(scan, pin.revision)[1:])
+            body = listing.page(scan, MAX_PAGE_ITEMS, PAGE_BYTES, pin.revision)
             return Response(body, headers=headers)
         # A buffering proxy would hide how fast the client reads.
         headers["X-Accel-Buffering"] = "no"
-        first = listing(scan, MAX_PAGE_ITEMS, PIECE, True, export)
-        if scan.ended and len(body := first + summary(scan, pin.revision) + b"\n") <= SMALL:
+        first = listing.lines(scan, MAX_PAGE_ITEMS, PIECE, export)
+        if (
+            scan.ended
+            and len(body := first + summary(scan, pin.revision) + b"\n") <= BUFFERED_BYTES
+        ):
             return Response(body, LINES, headers=headers)
         require_room()
         return Response(self.stream([first], scan, pin.revision, export), LINES, headers=headers)
@@ -103,7 +108,7 @@ class Ranges:
         try:
             yield first.pop()  # in a list, so that it is freed once it is written
             while not (scan.ended or pinned.released):
-                yield listing(scan, MAX_PAGE_ITEMS, PIECE, True, export)
+                yield listing.lines(scan, MAX_PAGE_ITEMS, PIECE, export)
             pinned.end()
             last = {"revision": revision, **text_of("next", pinned.rest)}
             if pinned.ended_early:
@@ -152,9 +157,7 @@ class PinnedScan:
 
 
 def summary(scan: Scan[object], revision: int) -> bytes:
-    if (rest := scan.bound()) is None:
-        return b'{"revision":%d,"next":null}' % revision
-    return msgspec.json.encode({"revision": revision, **text_of("next", rest)})
+    return msgspec.json.encode({"revision": revision, **text_of("next", scan.bound())})
 
 
 async def count_response(key_range: Range, pin: Pin) -> bytes:

@@ -8,9 +8,12 @@ from inspect import isawaitable
 from types import CoroutineType
 
 from dengine._core.calls.engine import write_expires_ms
+from dengine._core.calls.pacing import BUFFERED_BYTES
 from dengine._core.http.response import Problem, head_of, title
 from dengine._core.http.server import ResponseWriter
-from dengine._server import incidents
+from dengine._server import gate
+from dengine._server.gate import incidents
+from dengine._server.gate.memory import Hold, NoRoom, response_memory
 from dengine._server.http.handler import (
     PUTS_PATH,
     AbortResponse,
@@ -20,15 +23,6 @@ from dengine._server.http.handler import (
     error_response,
     problem_response,
 )
-from dengine._server.response_memory import (
-    SMALL,
-    Hold,
-    NoRoom,
-    current,
-    current_hold,
-    response_memory,
-)
-from dengine._system.pacing import TINY_BYTES, pace, pace_small
 from dengine.errors import OverloadedError
 
 INTERNAL_ERROR = problem_response(
@@ -36,8 +30,7 @@ INTERNAL_ERROR = problem_response(
     "internal_error",
     500,
 )
-WRITE_BYTES = 2 * SMALL  # at once; more than a stream's usual piece
-RENEWALS = ("/leases/renew", "/lease/keepalive")  # however many, they are small requests
+WRITE_BYTES = 2 * BUFFERED_BYTES  # at once; more than a stream's usual piece
 WAIT_S = 1.0  # for memory; then the client is told to retry
 
 logger = logging.getLogger("dengine.http")
@@ -46,19 +39,19 @@ logger = logging.getLogger("dengine.http")
 async def respond(handler: Handler, request: Request, writer: ResponseWriter) -> None:
     """Run the handler and send its response. If it raises, send a 500, or abort the connection if
     the response has already started."""
-    current.set(hold := Hold())
-    incidents.current.set(request)
+    work = gate.begin(request, request.path)
     try:
         writes = request.method not in ("GET", "HEAD")
         if is_keyed := writes and (
             "idempotency-key" in request.headers or request.path == PUTS_PATH
         ):
             write_expires_ms.set(writer.expires_ms)
-        if len(request.body) > TINY_BYTES:  # before the deadline is checked
-            await pace(0 if request.path.endswith(RENEWALS) else len(request.body))
+        if (turn := work.turn(size := len(request.body))) is not None:  # before checking deadlines
+            await turn
             if writer.refuse_if_expired():
                 return None
-            incidents.note_size(len(request.body))
+        if size > incidents.COSTLY_BYTES:
+            incidents.note_size(size)
         while True:  # as in `Hold.run`, which would add two coroutines to every request
             if is_keyed and writer.is_late:
                 return writer.send_problem(Problem.PROPOSED_NOTHING)  # see idempotency.py
@@ -72,15 +65,16 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
                 if response.calls or response.status >= 400:
                     count(writer, response)
                 if isinstance(response.body, bytes):
-                    if len(response.body) <= SMALL:
+                    if len(response.body) <= BUFFERED_BYTES:
                         return writer.finish(response)
-                    hold.is_final = writes
-                    hold.reserve(len(response.body))
+                    work.is_final = writes
+                    work.reserve(len(response.body))
                 break
             except NoRoom as error:
                 size = error.size
                 response = Problem.TOO_BUSY  # frees the body
-            await hold.wait(size, WAIT_S)
+            await work.wait(size, WAIT_S)
+        work.is_stream = True
         await send_long(writer, response)
     except AbortResponse:
         writer.abort()
@@ -94,8 +88,8 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
         else:
             writer.finish(INTERNAL_ERROR)
     finally:
-        if hold.size:
-            hold.release()
+        if work.size:
+            work.release()
 
 
 def count(writer: ResponseWriter, response: Response) -> None:
@@ -113,21 +107,22 @@ async def send_long(writer: ResponseWriter, response: Response) -> None:
     elif writer.head_only:
         writer.finish(response)
     else:
-        writer.write(head_of(writer, response, len(response.body)))
         try:
-            await write_large(writer, response.body)
+            await write_large(writer, response.body, head_of(writer, response, len(response.body)))
             writer.end(b"", response.status, response.code)
         finally:  # so that the client does not wait for it
             incidents.note_size(len(response.body))
 
 
-async def write_large(writer: ResponseWriter, data: bytes) -> None:
+async def write_large(writer: ResponseWriter, data: bytes, head: bytes = b"") -> None:
     """Write as the client reads, since what the transport buffers is not counted."""
+    view = memoryview(data)
     for at in range(0, len(data), WRITE_BYTES):
-        writer.write(data[at : at + WRITE_BYTES])
+        writer.write(head + view[at : at + WRITE_BYTES])  # a copy, or it would keep all of `data`
+        head = b""
         if (writable := writer.writable()) is not None:
             await writable
-            await pace_small()  # sending frees memory, for which other requests may be waiting
+            await gate.admit(gate.SMALL)  # sending frees memory, which others may be waiting for
 
 
 async def stream(
@@ -171,7 +166,7 @@ async def write_pieces(
     the first piece, so that an earlier failure can still produce an error response."""
     sent = 0
     memory = response_memory()
-    hold = current_hold()
+    work = gate.current()
     # A watch waits behind large requests only to encode a large event, and a backup never does.
     is_urgent = response.endless or response.size is not None
     keeps_turn = True
@@ -192,12 +187,12 @@ async def write_pieces(
         keeps_turn = not (keeps_turn or is_urgent or size > WRITE_BYTES or memory.is_full())
         if (writable := writer.writable()) is None and keeps_turn:
             continue
-        await (writable or asyncio.sleep(0))
+        if writable is not None:
+            await writable
         # An endless stream waits for room itself, and results are freed only by sending them.
-        if not (response.endless or hold.is_final):
-            await memory.room(hold.size)
-        if size > TINY_BYTES:
-            await pace(0 if is_urgent else size)
+        if not (response.endless or work.is_final):
+            await memory.room(work.size)
+        await gate.step(min(size, gate.SMALL) if is_urgent else size)
     if not is_urgent:
         incidents.note_size(sent)
     return sent
@@ -207,6 +202,7 @@ async def write_counted(writer: ResponseWriter, piece: bytes) -> None:
     hold = Hold()
     hold.set(len(piece))
     try:
+        await gate.admit(gate.SMALL)  # many streams can get their pieces in one iteration
         await write_large(writer, piece)
     except asyncio.CancelledError:  # the stream cannot end in the middle of a chunk
         writer.abort()

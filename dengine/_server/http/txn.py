@@ -4,19 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from collections.abc import Awaitable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qs
 
 from msgspec.json import encode
 
-from dengine._core.calls import writes
 from dengine._core.calls.engine import EngineBase, write_expires_ms
-from dengine._core.calls.writes import TxnResult, Write
-from dengine._core.http.access import UNRESTRICTED
+from dengine._core.calls.writes import TxnResult
 from dengine._core.http.body import without_bom
 from dengine._core.http.txn_json import EXAMPLE, PUTS, read_puts, read_txn, response_parts
-from dengine._core.store.txn import estimate_results, evaluate, is_read_only, results_size
+from dengine._core.store.txn import is_read_only
 from dengine._core.store.txn_builder import (
     build_delete_range,
     build_txn,
@@ -26,8 +25,9 @@ from dengine._core.store.txn_builder import (
 from dengine._model.arguments import CONSISTENCIES
 from dengine._model.outcomes import OUTCOMES, sentence
 from dengine._recipes.deletions import delete_in_chunks
-from dengine._security.permissions import authorize, authorize_txn, restricted
-from dengine._server import incidents
+from dengine._security.permissions import authorize, authorize_txn
+from dengine._server import gate
+from dengine._server.gate import incidents
 from dengine._server.http.handler import (
     INLINE_BYTES,
     Request,
@@ -40,9 +40,7 @@ from dengine._server.http.handler import (
     problem_response,
 )
 from dengine._server.http.ranges import number, text_of
-from dengine._server.response_memory import current_hold, reserve_results
 from dengine._system.clock import monotonic
-from dengine._system.pacing import SMALL_BYTES, pace
 from dengine.errors import Error, RequestError, TooLargeError
 
 if TYPE_CHECKING:
@@ -76,13 +74,12 @@ class Transactions:
             else:
                 then, otherwise, command = await asyncio.to_thread(self.parse, request)
             if is_read_only(command):
-                result = await read(self.engine, request, command, consistency)
+                idempotency_key(request)  # a retry reads again, but the key must be valid
+                result = await gate.evaluate(self.engine, consistency, command)
             else:
                 result = await commit(self.engine, request, command)
                 if b'"delete' in request.body:
                     note_deletions(then if result.succeeded else otherwise, result.results)
-                if (size := results_size(result.results)) > SMALL_BYTES:
-                    await pace(size)
         except Error as error:
             if isinstance(error, TooLargeError) and error.outcome not in OUTCOMES:
                 return problem_response(f"{sentence(str(error))}.", "transaction_too_large", 413)
@@ -215,30 +212,14 @@ def check_conditions(request: Request, instead: str) -> None:
             raise RequestError(f"{name.title()} applies only to a single key; {instead}")
 
 
-async def read(
-    engine: EngineBase, request: Request, command: bytes, consistency: Consistency
-) -> TxnResult:
-    """Run a read-only transaction. Unlike a write, it can wait for memory when its turn comes."""
-    idempotency_key(request)  # a retry reads again, but the key must be valid
-    await engine._pin(consistency=consistency)
-    core = engine._driver.core
-    if (size := estimate_results(core.kv, command)) > SMALL_BYTES:
-        await pace(size)
-        request.require_same_caller()
-    hold = current_hold()
-    hold.reserve(size)
-    hold.is_final = True
-    return writes.txn_result(*evaluate(core.kv, command))
-
-
-async def commit(engine: EngineBase, request: Request, command: bytes, index: int = 0) -> TxnResult:
+def commit(
+    engine: EngineBase, request: Request, command: bytes, index: int = 0
+) -> Awaitable[TxnResult]:
     """Commit the write with the request's Idempotency-Key, if any. `index` distinguishes the writes
     of one request, so that each gets its own key."""
     if (key := idempotency_key(request)) is not None:
         command = with_idempotency_key(command, key + (b"\0%d" % index if index else b""))
-    if request.caller is not UNRESTRICTED:
-        command = await restricted(engine, request.caller, command)
-    return await engine._commit(Write(command, reserve_results(engine, command)))
+    return gate.commit(engine, request.caller, command)
 
 
 def encode_part(part: bytes | tuple[bytes, bytes | None, int, int, int, int]) -> bytes:

@@ -13,16 +13,17 @@ import msgspec
 
 from dengine._core.calls import history
 from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.pacing import SMALL_BYTES, TINY_BYTES
 from dengine._core.http.changes import event_text
 from dengine._core.http.response import Problem
 from dengine._local.watches import EngineWatch
 from dengine._model.outcomes import sentence
 from dengine._model.types import Event
 from dengine._security.permissions import authorize
+from dengine._server import gate
+from dengine._server.gate.memory import Hold, response_memory
 from dengine._server.http.handler import Request, Response, error_response, problem_response
 from dengine._server.http.ranges import abbreviated, check, flag, number, problem_of
-from dengine._server.response_memory import Hold, response_memory
-from dengine._system.pacing import SMALL_BYTES, TINY_BYTES, pace
 from dengine.errors import ClosedError, CompactedError, Error, RequestError, UnavailableError
 
 EVENTS = "text/event-stream"
@@ -110,7 +111,7 @@ class WatchHandler:
                     sent = found.revision
                     if (size := self.size_of(found)) > TINY_BYTES:
                         hold: Hold | None = memory.share(id(found), size)
-                        await pace(size)
+                        await gate.admit(size)
                     text = self.text(found, previous)
                     hold = memory.share(id(text), len(text)) if len(text) > PIECE else None
                     del found

@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dengine._core.calls import leases
+from dengine._core.calls.pacing import SMALL_BYTES
 from dengine._core.node import status
 from dengine._core.shared.past import pin_at
 from dengine._core.shared.reads import pinned_page, range_size
@@ -21,9 +22,9 @@ from dengine._local.watches import EngineWatch
 from dengine._model.arguments import CONSISTENCIES
 from dengine._model.types import MAX_PAGE_ITEMS, Event
 from dengine._recipes.transact import RevisionGoneError
-from dengine._server.response_memory import Backlog
+from dengine._server import gate
+from dengine._server.gate.backlog import Backlog
 from dengine._shared.handshake import OPTIONAL_PIN
-from dengine._system.pacing import SMALL_BYTES, must_wait, pace, pace_small
 from dengine.errors import Error, RequestError
 
 if TYPE_CHECKING:
@@ -124,7 +125,8 @@ class Calls:
     def close(self) -> None:
         self.on_close()
         self.on_close = self.on_resume = lambda: None  # a stream refers to this object
-        for task in filter(None, (*self.tasks, self.backlog.waiting)):
+        self.backlog.close()
+        for task in self.tasks:
             task.cancel()
         self.server.transports.discard(self.transport)
         self.handle.connections -= 1
@@ -163,14 +165,15 @@ class Calls:
                         f"{revision}, which it no longer has; read again"
                     )
                 pins[id] = pin
-            await pace(size(pin))
+            if (turn := gate.Work().turn(size(pin))) is not None:
+                await turn
             await self.backlog.memory.room()
             self.connection.respond(call.id, read(pin))  # at once, so that the result is counted
             return STREAM
 
         if (pin := pins.get(id)) is None or pin.revision != revision:
             return read_later(None)
-        is_late = size(pin) > SMALL_BYTES and must_wait()
+        is_late = size(pin) > SMALL_BYTES and not self.backlog.take_turn()
         return read_later(pin) if is_late or self.backlog.memory.is_full() else read(pin)
 
     def do_pinned_entry(self, call: Call, id: int, revision: int, key: bytes) -> object:
@@ -259,12 +262,10 @@ class Calls:
     def do_role(self, _: Call) -> tuple[int, bool]:
         return self.node.driver.core.raft.leader, self.node.is_primary()
 
-    async def do_status(self, _: Call) -> CoreStatus:
-        await pace_small()
+    def do_status(self, _: Call) -> CoreStatus:
         return status.report(self.node.driver)
 
-    async def do_overview(self, _: Call) -> dict[str, object]:
-        await pace_small()
+    def do_overview(self, _: Call) -> dict[str, object]:
         return {**self.node.overview(), "cluster_name": self.node.config.cluster.name}
 
     async def do_snapshot(self, _: Call) -> str:

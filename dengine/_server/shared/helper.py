@@ -32,6 +32,7 @@ from dengine._node.join import cluster_to_join
 from dengine._node.node import Node
 from dengine._server.application import application_server, create_admission
 from dengine._server.executor import Executor
+from dengine._server.gate import GC_THRESHOLDS
 from dengine._server.shared.memory import free_memory, share_memory
 from dengine._server.shared.server import SharedServer
 from dengine._shared.launch import PID, REPORT, helper_user, is_reserved
@@ -57,7 +58,6 @@ LOG_TITLE = b"dengine helper log\n"
 OWN_LOG = LOG_TITLE + rb"|(?s:.*?) node=\d+ term=\d+ "  # the logs of 0.3 have no title
 CHECK_S = 0.5
 IDLE_CHECKS = 4  # in a row without a user, after which the helper exits
-GC_THRESHOLD = 100_000
 
 
 class Helper:
@@ -341,7 +341,7 @@ def main(directory: str) -> NoReturn:
     explainers.append(inherited_limits)
     raise_file_limit()
     gc.freeze()
-    gc.set_threshold(GC_THRESHOLD, 10, 10)
+    gc.set_threshold(*GC_THRESHOLDS)
     gc.enable()
     status = uvloop.run(serve(files, options, starter))
     with suppress(OSError):

@@ -22,6 +22,7 @@ from dengine._core.node.status import cluster_version, term_starts
 from dengine._core.shared.server import Connection
 from dengine._core.shared.table import NodeTable
 from dengine._node.datadir import SOCKET_BACKLOG
+from dengine._node.transport import Listener, listen
 from dengine._server.shared.calls import Calls, Handle, ServerState
 from dengine._server.shared.memory import read_only_copy
 from dengine._shared.handshake import GREETING, MAGIC, PROTOCOL, WELCOME, layout
@@ -68,7 +69,7 @@ class SharedServer(ServerState):
         except OSError as error:
             why = f"its node cannot create shared memory ({error.strerror})"
             raise unshareable(node.directory.path, why) from None
-        self._listener: asyncio.Server | None = None
+        self._listener: Listener | None = None
         self._process = os.urandom(16)
         self._description = {
             "version": VERSION,
@@ -87,8 +88,8 @@ class SharedServer(ServerState):
     async def listen(self) -> None:
         """Accept connections. The directory keeps the socket open until it is unlocked."""
         assert self.node.directory.socket is not None
-        self._listener = await self.node.loop.create_server(
-            lambda: Greeter(self), sock=self.node.directory.socket.dup(), backlog=SOCKET_BACKLOG
+        self._listener = await listen(
+            self.node.directory.socket.dup(), lambda: Greeter(self), backlog=SOCKET_BACKLOG
         )
 
     def attach(self, transport: asyncio.Transport, handle_id: bytes) -> None:
@@ -171,15 +172,17 @@ class Greeter(asyncio.Protocol):
     def __init__(self, server: SharedServer) -> None:
         self.server = server
         self.received = b""
+        self.transport: Any = None
 
-    def connection_made(self, transport: Any) -> None:
-        self.transport: asyncio.Transport = transport
-        self.timer = self.server.node.loop.call_later(GREETING_S, transport.abort)
-        self.server.transports.add(transport)
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = transport
+        self.timer = self.server.node.loop.call_later(GREETING_S, self.transport.abort)
+        self.server.transports.add(self.transport)
 
     def connection_lost(self, error: Exception | None) -> None:
-        self.timer.cancel()
-        self.server.transports.discard(self.transport)
+        if self.transport is not None:
+            self.timer.cancel()
+            self.server.transports.discard(self.transport)
 
     def data_received(self, data: bytes) -> None:
         self.received += data

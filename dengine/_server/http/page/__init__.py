@@ -19,7 +19,6 @@ from dengine._core.http.response import Problem
 from dengine._server.http.handler import Request, Response
 from dengine._server.http.page.template import View, render
 from dengine._server.http.page.view import History, build_view
-from dengine._system.pacing import pace_small
 
 if TYPE_CHECKING:
     from dengine._model.node_status import AdminStatus
@@ -51,9 +50,8 @@ class Page:
     def view(self) -> View:
         return build_view(self.state(), self.history, stopping=self.stopping())
 
-    async def index(self, _: Request) -> Response:
+    def index(self, _: Request) -> Response:
         """Render the page with the current state."""
-        await pace_small()
         page = render(read("page.html").decode(), self.view())
         return Response(page.encode(), "text/html; charset=utf-8", headers=HEADERS)
 

@@ -12,26 +12,21 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
-from contextvars import ContextVar
 from itertools import islice
-from typing import TYPE_CHECKING, Self, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
-from dengine._core.store.txn import estimate_results, results_size
+from dengine._core.calls.pacing import BUFFERED_BYTES
+from dengine._core.store.txn import results_size
 from dengine._model.outcomes import failure
-from dengine._system import pacing
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
     from dengine._core.calls.writes import TxnResult
     from dengine._model.node_status import CoreStatus
 
 MAX_BYTES = 256 << 20
-SMALL = 64 << 10  # bytes; about what any connection may buffer
 CHECK_S = 0.01  # between checks for room, while anything waits for it
 WAKES = 256  # streams resumed per check
-STALLED_S = 2.0  # without reading, before an attached process must give up its memory
-TXN_COST_S = 0.0002  # what a large transaction of an attached process counts for in an iteration
 FEW_OLD_BYTES = 1 << 20  # of replaced values, which a pin may keep even if memory is full
 T = TypeVar("T")
 
@@ -159,37 +154,32 @@ class NoRoom(Exception):
 
 
 class Hold:
-    """The memory of one response. It is released with the last reference, or at the end of a `with`
-    block, in which it is the task's `current_hold`."""
+    """The memory of one response. It is released with the last reference at the latest."""
 
     size = 0
-    small = SMALL  # up to this size, nothing is counted
+    uncounted = BUFFERED_BYTES  # up to this size
     is_final = False  # the request has had its effect, and cannot be repeated
     deadline = 0.0  # in the loop's time; set by the first `wait`
     memory: ResponseMemory  # set while `size` is not 0
 
-    def __enter__(self) -> Self:
-        current.set(self)
-        return self
-
-    def release(self, *_: object) -> None:
+    def release(self) -> None:
         if self.size:
             self.memory.held -= self.size
             self.size = 0
 
-    __exit__ = __del__ = release
+    __del__ = release
 
     def set(self, size: int) -> None:
         """Count memory that is in use, whether or not there is room for it."""
         self.release()
-        if size > self.small:
+        if size > self.uncounted:
             self.memory = response_memory()
             self.size = size
             self.memory.held += size
 
     def reserve(self, size: int) -> None:
         """Hold at least `size` bytes. Raise NoRoom if the request must wait for them."""
-        if size > self.small and size > self.size:
+        if size > self.uncounted and size > self.size:
             memory = response_memory()
             if not self.is_final and (
                 memory.used - self.size >= MAX_BYTES // 2 or (memory.requests and not self.size)
@@ -225,9 +215,9 @@ class Hold:
         they have outgrown their reservation and the bound is reached."""
         size = results_size(results)
         self.is_final = True
-        if size <= self.small:
+        if size <= self.uncounted:
             return results
-        if size > self.size + self.small and response_memory().is_full():
+        if size > self.size + self.uncounted and response_memory().is_full():
             return None
         self.reserve(size)
         return results
@@ -236,91 +226,7 @@ class Hold:
         return found if self.keep(found.results) is not None else found._replace(results=None)
 
 
-current: ContextVar[Hold] = ContextVar("hold")
-
-
-def current_hold() -> Hold:
-    return current.get(None) or Hold()
-
-
 def require_room() -> None:
     """Make the current request wait if the bound is reached. For responses of unknown size."""
     if response_memory().is_full():
         raise NoRoom(0)
-
-
-def reserve_results(engine: EngineBase, command: bytes) -> Callable[[TxnResult], TxnResult]:
-    """Reserve memory for a transaction's results, and return the `result` of its Write."""
-    hold = current_hold()
-    hold.reserve(estimate_results(engine._driver.core.kv, command))
-    return hold.keep_txn
-
-
-class Backlog:
-    """The responses that an attached process has not read. Its connection counts as a stream, and
-    `resume` continues to serve it."""
-
-    def __init__(self, transport: asyncio.Transport, resume: Callable[[], object]) -> None:
-        self.transport = transport
-        self.resume = resume
-        self.loop = asyncio.get_running_loop()
-        self.memory = response_memory()
-        self.unsent = Hold()
-        self.retry: asyncio.TimerHandle | None = None
-        self.timer: asyncio.TimerHandle | None = None
-        self.waiting: asyncio.Task[None] | None = None  # for a turn among the large requests
-        self.has_turn = self.has_worked = False
-
-    def take_turn(self, runs_later: bool = False) -> bool:
-        """Return whether large work may start, as `pace` would. If not, `resume` will be called.
-
-        Work that `runs_later`, when the driver allows it, is charged in advance.
-        """
-        if self.has_turn:  # the first step of a turn is certain, so that all continue eventually
-            may_start = not (self.has_worked and pacing.is_late(self.loop))
-            self.has_worked = True
-        else:
-            may_start = not pacing.must_wait()
-        if may_start and runs_later:
-            pacing.charge(TXN_COST_S)
-        if not may_start and self.waiting is None:
-            self.waiting = self.loop.create_task(self.resume_in_turn())
-        return may_start
-
-    async def resume_in_turn(self) -> None:
-        await pacing.pace()
-        self.waiting = None
-        self.has_turn, self.has_worked = True, False
-        self.resume()
-        self.has_turn = False
-
-    def must_wait(self) -> bool:
-        """Return whether the bound is reached. If so, `resume` will be called."""
-        if not self.memory.is_full():
-            return False
-        if self.retry is not None:
-            self.retry.cancel()
-        self.retry = self.loop.call_later(5 * CHECK_S, self.resume)
-        return True
-
-    def hold(self, size: int) -> Hold:
-        hold = Hold()
-        hold.set(size)
-        return hold
-
-    def count(self) -> None:
-        """Count the transport's buffer."""
-        transport = self.transport
-        self.unsent.set(0 if transport.is_closing() else transport.get_write_buffer_size())
-        if self.unsent.size and self.timer is None:
-            self.timer = self.loop.call_later(STALLED_S, self.check, self.unsent.size)
-        elif not self.unsent.size and self.timer is not None:
-            self.timer.cancel()
-            self.timer = None
-
-    def check(self, before: int) -> None:
-        """Disconnect a process that holds up others. It reconnects and repeats its requests."""
-        self.timer = None
-        self.count()
-        if self.unsent.size >= before and self.memory.is_scarce():
-            self.transport.abort()

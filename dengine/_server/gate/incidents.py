@@ -43,7 +43,7 @@ class Request(Protocol):
 
 
 current: ContextVar[Request] = ContextVar("request")  # that this task is serving
-ranges: ContextVar[tuple[Request | None, str]] = ContextVar("range", default=(None, ""))
+ranges: ContextVar[tuple[Request, bytes, bytes | None] | None] = ContextVar("range", default=None)
 
 
 def note_deletion(count: int, what: str = "", is_range: bool = True) -> None:
@@ -71,14 +71,15 @@ def note_costly(count: int, unit: str = "", origin: Origin | None = None) -> Non
     origin = request.origin() if request else origin
     if origin and (times := due("costly", origin, burst=1)):
         amount = f"{count:,} {unit}" if unit else size(count)
-        reader, keys = ranges.get()  # a task may inherit the context of an earlier request
-        text = f"costly request, {amount}" + (f" {keys}" if request and reader is request else "")
+        text = f"costly request, {amount}"
+        if (asked := ranges.get()) and asked[0] is request:  # else the task has inherited it
+            text += f" {describe_range(None, *asked[1:])}"
         report(logging.INFO, origin, text, times)
 
 
 def note_range(start: bytes, end: bytes | None) -> None:
     """Remember for `note_costly` which keys the body of the current request asks for."""
-    ranges.set((current.get(None), describe_range(None, start, end)))
+    ranges.set((current.get(), start, end))
 
 
 def note_refusal(code: str, origin: Origin | None = None) -> None:
