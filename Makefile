@@ -146,7 +146,7 @@ torture: $(BUILT_TESTS) $(INSTALLED) ## simulate power cuts, kill -9, damaged fi
 	$(RUN) -m tests.torture $(if $(MINUTES),--minutes $(MINUTES)) $(if $(RUNS),--runs $(RUNS)) \
 		$(if $(FROM),--from $(FROM)) $(if $(ONLY),--only "$(ONLY)")
 
-life: $(BUILT_TESTS) $(INSTALLED) ## test failover, bursts, sick nodes, membership changes and operators' mistakes
+life: $(BUILT_TESTS) $(INSTALLED) ## test failover, bursts, steady load, sick nodes, membership changes and operators' mistakes
 	$(RUN) -m tests.life.once
 	$(RUN) -m tests.life.once --nginx
 	$(RUN) -m tests.shared.campaign
@@ -165,6 +165,7 @@ life: $(BUILT_TESTS) $(INSTALLED) ## test failover, bursts, sick nodes, membersh
 	$(RUN) -m tests.life.scripts
 	$(RUN) -m tests.life.closing
 	$(RUN) -m tests.life.bursts
+	$(RUN) -m tests.life.steady
 	$(RUN) -m tests.life.sick
 	$(RUN) -m tests.life.slips
 

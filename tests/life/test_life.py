@@ -14,6 +14,7 @@ from tests.chaos.ground import missing
 from tests.life import closing, follow, handover, locks, memory, once, outcomes, soak
 from tests.life.bursts import campaign as bursts
 from tests.life.bursts import table as burst_table
+from tests.life.steady import campaign as steady
 from tests.support.cluster import ROOT, Cluster, eventually, request
 
 pytestmark = pytest.mark.long
@@ -153,3 +154,16 @@ def test_bursts(tmp_path: Path) -> None:
             result = cluster.run(burst._replace(connections=500))
             assert (result.statuses, result.elections) == ({"200": 500}, 0), burst.name
             assert not result.waits["locks lost"]
+
+
+@pytest.mark.timing
+@pytest.mark.parametrize(
+    ("tls", "ports"), [(True, ["HTTP"]), (False, ["etcd", "socket"])], ids=["TLS", "plain"]
+)
+def test_steady_load(tmp_path: Path, tls: bool, ports: list[str]) -> None:
+    chosen = ("GET /kv, page", "GET /metrics", "Txn", "scan")
+    with bursts.target(tmp_path, tls) as cluster:
+        for port in ports:
+            *rows, renewals, connections, events = steady.kinds(port)
+            kinds = [*(each for each in rows if each.name in chosen), renewals, connections, events]
+            assert list(steady.run(cluster, port, kinds, 0.5).failures()) == []

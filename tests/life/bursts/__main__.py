@@ -1,6 +1,6 @@
 """Sends each route its costliest ordinary request from 1,000 connections at once.
 
-    python -m tests.life.bursts [--only TEXT] [--tls yes|no]
+    python -m tests.life.bursts [--only TEXT] [--tls yes|no] [--tree TREE]
 
 Meanwhile another client holds a lock, reads and writes. It is a violation if the cluster holds an
 election, that client loses its lock or waits more than a second for a renewal, or the leader
@@ -31,13 +31,15 @@ def main() -> int:
     parser = argparse.ArgumentParser()
     parser.add_argument("--only", default="", help="a regular expression for the bursts' names")
     parser.add_argument("--tls", choices=["no", "yes"])
+    parser.add_argument("--tree", type=Path, help="another built checkout, to run in its place")
     options = parser.parse_args()
     print(f"{'times in ms':46}elections" + "".join(f"{x:>8}" for x in COLUMNS))
+    tree = options.tree and options.tree.resolve()
     violations = []
     for tls in (False, True) if options.tls is None else (options.tls == "yes",):
-        with tempfile.TemporaryDirectory() as root, target(Path(root), tls) as cluster:
+        with tempfile.TemporaryDirectory() as root, target(Path(root), tls, tree) as cluster:
             for burst in bursts():
-                name = f"{'TLS ' * tls}{burst.port} {burst.name}"
+                name = "TLS " * tls + burst.title
                 if re.search(options.only, name) and not (tls and burst.port == SOCKET):
                     print(row(name, result := cluster.run(burst)), flush=True)
                     violations += [f"{name}: {each}" for each in result.violations()]

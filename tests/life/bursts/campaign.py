@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
+from functools import cache
 from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
@@ -28,7 +29,7 @@ from tests.support.cluster import Cluster, connection_to, free_ports, request
 
 MAX_SILENCE_S = 0.1
 MAX_RENEWAL_S = 1.0
-HANDSHAKES = 200  # at once; this one process is too slow for more, and a node ends the oldest
+HANDSHAKES = 200  # at once; this one process is too slow for more
 BURST_S = 180.0  # after this long, it counts as hanging
 SETTINGS = {
     "machines": {"shelf": "shelf:Shelf"},
@@ -77,8 +78,10 @@ class Target(Cluster):
     prelude = f"exec({PRELUDE!r})"
     data: Data
 
-    def __init__(self, root: Path, tls: bool) -> None:
+    def __init__(self, root: Path, tls: bool, tree: Path | None) -> None:
         super().__init__(root, settings=SETTINGS)
+        if tree is not None:
+            self.prelude = f"import sys; sys.path.insert(0, {str(tree)!r}); {self.prelude}"
         self.loop = asyncio.Runner(loop_factory=uvloop.new_event_loop)
         self.connections: list[senders.Sender] = []
         self.destination: object = None  # of those
@@ -94,9 +97,18 @@ class Target(Cluster):
             with node.config.open("a") as file:
                 file.write(f"etcd = {{ port = {self.etcd[i]} }}\n")
 
+    def url(self) -> str:
+        return f"http{'s' * bool(self.ca)}://{senders.HOST}:{self.nodes[self.wait_leader()].http}"
+
     def client(self) -> dengine.Client:
-        port = self.nodes[self.wait_leader()].http
-        return dengine.Client(f"http{'s' * bool(self.ca)}://{senders.HOST}:{port}", 60, ca=self.ca)
+        return dengine.Client(self.url(), 60, ca=self.ca)
+
+    def address(self, i: int, port: str) -> int | Path:
+        node = self.nodes[i]
+        return {CLIENT: node.http, HEALTH: node.health, SOCKET: node.data}.get(port, self.etcd[i])
+
+    def trust(self, port: str) -> ssl.SSLContext | None:
+        return None if self.ca is None else context(self.ca, port == GRPC)
 
     def fill(self) -> None:
         with self.client() as db, ThreadPoolExecutor(8) as pool:
@@ -138,8 +150,7 @@ class Target(Cluster):
         self.write_docs()
         leader = self.wait_leader()
         node, term = self.nodes[leader], self.term()
-        ports = {CLIENT: node.http, HEALTH: node.health, SOCKET: node.data}
-        where = ports.get(burst.port, self.etcd[leader])
+        where = self.address(leader, burst.port)
         self.loop.run(self.keep_connections((burst.port, where)))
         with self.silence_of(leader) as silence, bystander(node.http, self.ca) as waits:
             silence[0] = 0
@@ -157,11 +168,8 @@ class Target(Cluster):
         self.destination = destination
 
     async def send(self, burst: Burst, where: int | Path) -> tuple[float, float, Counter[str]]:
-        tls = None if self.ca is None else ssl.create_default_context(cafile=self.ca)
-        if tls is not None and burst.port == GRPC:
-            tls.set_alpn_protocols(["h2"])
+        tls = self.trust(burst.port)
         numbers = range(burst.connections)
-        requests = [senders.encoded(burst, *burst.request(self.data, n)) for n in numbers]
         handshakes = asyncio.Semaphore(HANDSHAKES)
 
         async def connect() -> None:
@@ -172,19 +180,31 @@ class Target(Cluster):
         began = time.monotonic()
         async with asyncio.timeout(BURST_S):
             await asyncio.gather(*(connect() for _ in numbers[len(self.connections) :]))
+            pairs = [
+                (each, each.encode(burst, *burst.request(self.data, n)))
+                for n, each in zip(numbers, self.connections, strict=False)
+            ]
             started = time.monotonic()
-            pairs = zip(self.connections, requests, strict=False)
             responses = [each.send(data, burst.until_bytes) for each, data in pairs]
             statuses = Counter(await asyncio.gather(*responses))
         statuses += Counter(refused=burst.connections - len(responses))
         return started - began, time.monotonic() - started, statuses
 
 
+@cache
+def context(ca: Path, is_http2: bool) -> ssl.SSLContext:
+    tls = ssl.create_default_context(cafile=ca)
+    if is_http2:
+        tls.set_alpn_protocols(["h2"])
+    return tls
+
+
 @contextmanager
-def target(root: Path, tls: bool) -> Iterator[Target]:
+def target(root: Path, tls: bool, tree: Path | None = None) -> Iterator[Target]:
+    """Run the checkout at `tree`, by default this one."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    with Target(root, tls) as cluster, cluster.loop:
+    with Target(root, tls, tree) as cluster, cluster.loop:
         try:
             cluster.fill()
             yield cluster

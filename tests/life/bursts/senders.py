@@ -12,7 +12,7 @@ import httptools
 from msgspec import msgpack
 
 from dengine._shared.handshake import greet
-from tests.life.bursts.table import GRPC, SOCKET, Burst
+from tests.life.bursts.table import GRPC, Burst
 
 HOST = "127.0.0.1"
 MAX_WINDOW = 2**31 - 1
@@ -25,12 +25,15 @@ CALL = 3
 
 
 class Sender(asyncio.Protocol):
-    """A connection that the end of its response closes."""
+    """A connection. It stays open for the next request, unless that was a stream."""
 
     done: asyncio.Future[str] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = transport
+
+    def encode(self, burst: Burst, path: str, body: object) -> bytes:
+        raise NotImplementedError
 
     def send(self, request: bytes, until_bytes: int) -> asyncio.Future[str]:
         """Return a future of the response's status, or of "lost"."""
@@ -46,13 +49,13 @@ class Sender(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if self.done is not None:
-            is_complete = self.read(data)
+            self.read(data)
             self.received += len(data)
-            if is_complete or 0 < self.until_bytes <= self.received:
+            if 0 < self.until_bytes <= self.received:
                 self.transport.abort()
 
-    def read(self, data: bytes) -> bool:
-        """Return whether to close the connection."""
+    def read(self, data: bytes) -> None:
+        """Call `finish` at the end of the response."""
         raise NotImplementedError
 
     def finish(self) -> None:
@@ -64,14 +67,19 @@ class Sender(asyncio.Protocol):
 
 
 class HttpSender(Sender):
-    """It stays open for the next burst, since a thousand TLS handshakes take seconds."""
-
     def __init__(self) -> None:
         self.parser = httptools.HttpResponseParser(self)
 
-    def read(self, data: bytes) -> bool:
+    def encode(self, burst: Burst, path: str, body: object) -> bytes:
+        is_raw = isinstance(body, bytes)
+        data = b"" if body is None else body if is_raw else json.dumps(body).encode()
+        kind = "octet-stream" if is_raw else "json"
+        fields = f"Content-Type: application/{kind}\r\nContent-Length: {len(data)}\r\n"
+        head = f"{burst.name.split()[0].rstrip(',')} {path} HTTP/1.1\r\nHost: {HOST}\r\n"
+        return f"{head}{burst.headers}{'' if body is None else fields}\r\n".encode() + data
+
+    def read(self, data: bytes) -> None:
         self.parser.feed_data(data)
-        return False
 
     def on_headers_complete(self) -> None:
         self.status = str(self.parser.get_status_code())
@@ -87,8 +95,13 @@ class GrpcSender(Sender):
 
     head = b""  # the start of a frame's head
     skipped = 0  # bytes of the current frame that are still to come
+    stream = -1  # the ID of the last one
 
-    def read(self, data: bytes) -> bool:
+    def encode(self, burst: Burst, path: str, body: object) -> bytes:
+        self.stream += 2
+        return grpc_request(self.stream, path, body, ends=not burst.until_bytes)
+
+    def read(self, data: bytes) -> None:
         data, at = self.head + data if self.head else data, self.skipped
         while at + 9 <= len(data):
             size, kind, flags = int.from_bytes(data[at : at + 3]), data[at + 3], data[at + 4]
@@ -97,26 +110,30 @@ class GrpcSender(Sender):
                 self.status = "200"
             elif kind == HEADERS and flags & END_STREAM:
                 self.status = self.status.replace("lost", "error")
-                return True
+                self.finish()
         self.head, self.skipped = data[at:], max(0, at - len(data))
-        return False
 
 
 class SocketSender(Sender):
     size = 0
 
-    def read(self, data: bytes) -> bool:
+    def encode(self, burst: Burst, path: str, body: object) -> bytes:
+        call = msgpack.encode((path, body))
+        return REQUEST_HEAD.pack(len(call), 1, 60_000, CALL, 0) + call
+
+    def read(self, data: bytes) -> None:
         if not self.received:
             self.size, _, _, _, status = RESPONSE_HEAD.unpack_from(data)
             self.status = "error" if status else "200"
-        return not self.until_bytes and self.received + len(data) >= RESPONSE_HEAD.size + self.size
+        if not self.until_bytes and self.received + len(data) >= RESPONSE_HEAD.size + self.size:
+            self.finish()
 
 
 async def connect(burst: Burst, where: int | Path, tls: ssl.SSLContext | None) -> Sender:
     """Connect to a port, or to the socket in a directory."""
     loop = asyncio.get_running_loop()
     if isinstance(where, Path):
-        welcome = greet(str(where), os.urandom(16), lambda: None)
+        welcome = await asyncio.to_thread(greet, str(where), os.urandom(16), lambda: None)
         welcome.close_files()
         sender = SocketSender()
         await loop.create_unix_connection(lambda: sender, sock=socket.socket(fileno=welcome.fd))
@@ -126,20 +143,7 @@ async def connect(burst: Burst, where: int | Path, tls: ssl.SSLContext | None) -
     return sender
 
 
-def encoded(burst: Burst, path: str, body: object) -> bytes:
-    if burst.port == SOCKET:
-        call = msgpack.encode((path, body))
-        return REQUEST_HEAD.pack(len(call), 1, 60_000, CALL, 0) + call
-    if burst.port == GRPC:
-        return grpc_request(path, body, ends=not burst.until_bytes)
-    data = b"" if body is None else body if isinstance(body, bytes) else json.dumps(body).encode()
-    kind = "octet-stream" if isinstance(body, bytes) else "json"
-    fields = f"Content-Type: application/{kind}\r\nContent-Length: {len(data)}\r\n"
-    head = f"{burst.name.split()[0]} {path} HTTP/1.1\r\nHost: {HOST}\r\n"
-    return f"{head}{burst.headers}{'' if body is None else fields}\r\n".encode() + data
-
-
-def grpc_request(path: str, fields: dict[int, object], ends: bool) -> bytes:
+def grpc_request(stream: int, path: str, fields: dict[int, object], ends: bool) -> bytes:
     def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
         return len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload
 
@@ -148,14 +152,17 @@ def grpc_request(path: str, fields: dict[int, object], ends: bool) -> bytes:
     block = "".join(f"\0{chr(len(k))}{k}{chr(len(v))}{v}" for k, v in headers.items()).encode()
     message = b"\0" + len(body := protobuf(fields)).to_bytes(4) + body
     parts = [message[at : at + FRAME_BYTES] for at in range(0, len(message), FRAME_BYTES)]
+    preface = [
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
+        frame(SETTINGS, 0, 0, (4).to_bytes(2) + MAX_WINDOW.to_bytes(4)),
+        frame(WINDOW_UPDATE, 0, 0, (MAX_WINDOW - 65535).to_bytes(4)),
+    ]
     return b"".join(
         [
-            b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
-            frame(SETTINGS, 0, 0, (4).to_bytes(2) + MAX_WINDOW.to_bytes(4)),
-            frame(WINDOW_UPDATE, 0, 0, (MAX_WINDOW - 65535).to_bytes(4)),
-            frame(HEADERS, END_HEADERS, 1, block),
-            *(frame(DATA, 0, 1, part) for part in parts),
-            frame(DATA, END_STREAM, 1, b"") if ends else b"",
+            *preface * (stream == 1),
+            frame(HEADERS, END_HEADERS, stream, block),
+            *(frame(DATA, 0, stream, part) for part in parts),
+            frame(DATA, END_STREAM, stream, b"") if ends else b"",
         ]
     )
 

@@ -38,6 +38,10 @@ class Burst(NamedTuple):
     until_bytes: int = 0  # after which a stream is closed
     headers: str = ""
 
+    @property
+    def title(self) -> str:
+        return f"{self.port} {self.name}"
+
 
 def text(key: str) -> str:
     return b64encode(key.encode()).decode()
