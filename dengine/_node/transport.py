@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("dengine.tls")
 
 HANDSHAKE_S = 5.0  # that a handshake may wait for its client; it takes two round trips
-CROWDED_S = 1.0  # the same, while the handshakes are at their limit
+CROWDED_S = 2.0  # the same, at the limit of handshakes; a proxy that opens hundreds needs so long
 SWEEP_S = 0.25  # between checks of both
 ALERT_S = 1.0  # time allowed for delivering a TLS alert to a rejected client
 MAX_HANDSHAKES = 256  # at once; further connections wait in the kernel's backlog

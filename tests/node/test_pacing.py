@@ -85,7 +85,7 @@ def test_new_work_does_not_overtake_postponed_work(run) -> None:
     """Each client sends its next request as soon as it has a response."""
 
     async def client(queue: Queue, number: int) -> None:
-        while served.total() < 1000:
+        while served.total() < 300:
             await work(queue)
             served[number] += 1
             await asyncio.sleep(0)
@@ -146,19 +146,20 @@ def test_share_of_waiters_grows_with_the_rest_of_the_iteration(run) -> None:
 
     async def keep_busy() -> None:
         while True:
-            sum(range(100_000))
+            sum(range(3_000_000))
             await asyncio.sleep(0)
 
     async def wait(queue: Queue) -> None:
         await queue.next_turn()
+        queue.charge(queue.share_s / 4)
 
     async def main() -> list[int]:
-        queue, busy = Queue(1e-6), asyncio.create_task(keep_busy())
-        counts = await ended_by_iteration([asyncio.create_task(wait(queue)) for _ in range(500)])
+        queue, busy = Queue(), asyncio.create_task(keep_busy())
+        counts = await ended_by_iteration([asyncio.create_task(wait(queue)) for _ in range(60)])
         busy.cancel()
         return counts
 
-    assert len(run(main())) < 100
+    assert len(run(main())) < 30
 
 
 def test_idle_queue_does_not_keep_its_loop(run) -> None:

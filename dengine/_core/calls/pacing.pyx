@@ -23,9 +23,8 @@ from dengine._core.http.server cimport now_us
 
 TINY_BYTES, SMALL_BYTES, BUFFERED_BYTES = TINY, SMALL, BUFFERED
 
-cdef double BACKLOG = 1 / 4.0           # of `share_s`: the shortest share of the waiters
-cdef double MAX_GROWN_S = 0.01          # to which that grows
-cdef double SLICE = 1 / 16.0            # of `share_s`: how long one kind runs in a row
+# As multiples of `share_s`: the waiters' shortest and longest share, and the slice of one kind.
+cdef double SHORTEST = 0.25, LONGEST = 2.5, SLICE = 0.0625
 
 
 cdef inline double now_s() noexcept:
@@ -91,7 +90,7 @@ cdef class Queue:
         cdef double now = now_s(), left_s
         cdef double rest_s = now - self.served_s if self.served_s else 0
         # Half, because the rest includes the reading and writing for this queue's own requests.
-        left_s = self.share_s and max(self.share_s * BACKLOG, min(rest_s / 2, MAX_GROWN_S))
+        left_s = min(max(rest_s / 2, self.share_s * SHORTEST), self.share_s * LONGEST)
         self.ends_s = now + left_s
         self.is_scheduled = False
         self.is_serving = True

@@ -33,6 +33,7 @@ def keepalives(data: Data, _: int) -> tuple[str, bytes]:
 
 
 CHECK = Burst(HEALTH, "GET /ready", lambda d, n: ("/ready", None))
+NO_REPLICA = "GET /replica", "503"  # the right response of a leader
 CLOSE = "Connection: close\r\n"
 # By the port that is filled.
 RENEWALS = {
@@ -121,7 +122,9 @@ class Load:
             if not encoded or kind.port == GRPC:
                 encoded = sender.encode(kind, *request)
             status = await sender.send(encoded, kind.until_bytes)
-            return status == "200" or (kind is not CHECK and status not in ("lost", "503", "504"))
+            if kind is CHECK:
+                return status == "200"
+            return status not in ("lost", "503", "504") or (kind.name, status) == NO_REPLICA
 
         try:
             yield call

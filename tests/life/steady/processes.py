@@ -22,7 +22,6 @@ AHEAD = 16  # requests of a connection, so that the speed of its process does no
 LOCKS = 1000
 LARGE_READS = 200  # in flight, on the socket of the locks' holder
 PAUSE_S = 0.1
-TEN_DOCS = {"key": text("docs/000"), "range_end": text("docs/001")}
 COUNT = {"then": [{"count": {"prefix": "leased/"}}]}
 CHEAP = {
     CLIENT: [
@@ -30,7 +29,7 @@ CHEAP = {
         Burst(CLIENT, "POST", lambda d, n: ("/txn", COUNT)),
         Burst(CLIENT, "GET", lambda d, n: ("/kv/docs/0000", None)),
     ],
-    ETCD: [Burst(ETCD, "POST", lambda d, n: ("/v3/kv/range", TEN_DOCS))],
+    ETCD: [Burst(ETCD, "POST", lambda d, n: ("/v3/kv/range", {"key": text("docs/0000")}))],
     SOCKET: [Burst(SOCKET, "scan", lambda d, n: ("scan", [[b"docs/000", b"", b"", None, False]]))],
 }
 
