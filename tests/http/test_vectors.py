@@ -146,6 +146,24 @@ def test_idle_connection_is_closed() -> None:
 
 
 @pytest.mark.long
+def test_connection_that_is_idle_longest_makes_room() -> None:
+    async def test(server: Server) -> None:
+        async with server.client() as older, server.client() as longest_idle:
+            for client in (longest_idle, older):
+                assert (await client.fetch(get(b"/kv/a"))).status == 200
+            status = 503
+            async with asyncio.timeout(TIMEOUT_S):
+                while status != 200:
+                    await server.eventually(lambda: server.http.connections == 2)
+                    async with server.client() as client:
+                        status = (await client.fetch(get(b"/kv/a"))).status
+            assert await longest_idle.read_to_end() == b""
+            assert (await older.fetch(get(b"/kv/a"))).status == 200
+
+    serving(test, max_connections=2, idle_timeout_ms=15_000)
+
+
+@pytest.mark.long
 def test_idle_connection_makes_room_for_a_new_one() -> None:
     """One that is in the middle of a request stays, although it is older."""
 

@@ -27,6 +27,10 @@ cdef enum:
     LOOP_BUDGET = 512 << 10
     MEDIUM = 4096               # bytes; a larger value counts toward that budget
     CALLBACK_COST = 400         # cost of a parser callback, such as a header, in the same unit
+    # An idle connection may make room for a new one after this long. Until then, a request may be
+    # on its way.
+    POOLED_US = 250000          # since its last response
+    UNUSED_US = 2000000         # since it was opened, if it has had none
     MAX_REJECTED = 64           # excess connections that get an error response; more are dropped
 
 cdef enum:
@@ -104,6 +108,7 @@ cdef class Connection(RequestSink):
     cdef uint64_t sent_after
     cdef uint64_t sent_after_ms         # the same moment, in this node's replicated time
     cdef uint64_t responded_ms          # that time at the latest response
+    cdef uint64_t spare_at_us           # from when it may make room, if it is idle
     cdef uint64_t read_paused_at        # sweep count at which reading was paused
     cdef bint backlogged        # incoming data may have been waiting since then
     cdef bytes tail             # received data, parsed up to `tail_at`; None if there is none

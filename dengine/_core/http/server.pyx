@@ -330,6 +330,7 @@ cdef class Connection(RequestSink):
     def connection_made(self, transport):
         cdef HttpServer server = self.server
         self.transport = transport
+        self.spare_at_us = now_us() + UNUSED_US
         server.open[self] = None
         server.arm()
         self.secure = transport.get_extra_info("sslcontext") is not None
@@ -902,6 +903,7 @@ cdef class Connection(RequestSink):
             return 0
         self.since = self.server.sweeps
         self.responded_ms = replicated_ms(self.server)
+        self.spare_at_us = now_us() + POOLED_US
         self.transport.write(response)
         return 1
 
@@ -1036,16 +1038,19 @@ cdef inline bint needs_budget(Connection connection) noexcept:
 
 
 cdef bint evict_idle(HttpServer server) except -1:
-    """Drop a connection that has sat in a client's pool for an eighth of the idle timeout, to make
-    room for a new one. Return False if there is none."""
-    cdef Connection connection
+    """Drop the connection that has sat longest in a pool, to make room for a new one. Return False
+    if there is none. Pools take their newest connection first, so it is unlikely to be in use."""
+    cdef Connection connection, oldest = None
+    cdef uint64_t before_us = now_us()
     for connection in server.open:
-        if (connection.reader.phase == IDLE and connection.first is None and connection.tail is None
-                and server.sweeps - connection.since > server.idle_sweeps // 8
+        if (connection.spare_at_us < before_us and connection.reader.phase == IDLE
+                and connection.first is None and connection.tail is None
                 and not connection.transport.is_closing() and not connection.unacked_bytes()):
-            connection.transport.abort()
-            return True
-    return False
+            oldest = connection
+            before_us = connection.spare_at_us
+    if oldest is not None:
+        oldest.transport.abort()
+    return oldest is not None
 
 
 cdef int put_conditional(Out *out, Shape shape, tuple conditions, uint64_t revision,
