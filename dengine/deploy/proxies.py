@@ -42,13 +42,29 @@ TLS = {
     ssl-load-extra-del-ext              # the key of proxy.crt is proxy.key
     ssl-default-bind-options ssl-min-ver TLSv1.2
 """,
-        "    # 150 ms between": """\
+        "    # One result of a check": """\
     # Every node certificate includes the name localhost. Without `sni`, HAProxy 3.3 and later
     # would check it against the request's Host header.
     default-server ssl check-ssl verify required ca-file ca.crt verifyhost localhost
     default-server sni str(localhost) check-sni localhost
 """,
     },
+}
+# HAProxy's connect timeout includes the TLS handshake, and so does the interval of its checks. When
+# hundreds of clients arrive at once, its own handshakes take over a second. If it then took nodes
+# for dead, it would drop their connections and start again.
+HANDSHAKE_TIMES = {
+    "connect 1s ": "connect 2s ",
+    "a request by one second": "a request by two seconds",
+    "last within 13 s": "last within 15 s",
+    "check 500ms": "check 1s   ",
+    "One result of a check changes the state. A refused connection also marks a node down.": (
+        "Two failed checks mark a node down. A dead node fails both at once."
+    ),
+    "inter 150ms fall 1 rise 1 observe layer4 error-limit 1 on-error mark-down": (
+        "inter 1s fastinter 1ms downinter 500ms fall 2 rise 1"
+    ),
+    "downinter 150ms": "downinter 500ms",
 }
 
 
@@ -68,8 +84,8 @@ def proxy(kind: str, plan: Plan) -> str:
         text = text.replace("proxy_pass http:", "proxy_pass https:")
         for line, added in TLS[kind].items():
             text = text.replace(line, added + line, 1)
-        # Each of HAProxy's checks is a TLS handshake, which must also finish within the interval.
-        text = text.replace("150 ms between", "500 ms between").replace("150ms", "500ms")
+        for old, new in HANDSHAKE_TIMES.items():
+            text = text.replace(old, new)
     lines: list[str] = []
     for line in text.splitlines():
         if NODE_1.search(line):

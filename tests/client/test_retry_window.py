@@ -17,6 +17,8 @@ from dengine import AsyncClient, Client
 from dengine._server.http import idempotency
 from dengine.client._retry import DEADLINE_WINDOW_S, RETRY_WINDOW_S
 from dengine.config._schema import Http
+from dengine.deploy import proxies
+from dengine.deploy.plan import Plan
 from tests.chaos.ground import missing
 from tests.support.cluster import ROOT
 
@@ -85,6 +87,16 @@ def test_haproxy_retries_within_the_window() -> None:
     attempt = seconds("haproxy.cfg", "timeout server") + seconds("haproxy.cfg", "timeout connect")
     assert int(retries[1]) * attempt * 1000 <= idempotency.PROXY_MS
     assert seconds("haproxy.cfg", "timeout server") * 1000 > HTTP.request_timeout_ms
+
+
+def test_secure_haproxy_sends_its_last_attempt_in_time() -> None:
+    """With TLS, a request follows its whole handshake, which the connect timeout bounds."""
+    text = proxies.proxy("haproxy", Plan(proxies=("haproxy",), secure=True))
+    assert all(new in text for new in proxies.HANDSHAKE_TIMES.values())
+    retries = int(re.search(r"^\s*retries (\d+)", text, re.M)[1])
+    connect_s = int(re.search(r"timeout connect (\d+)s", text)[1])
+    sent_s = retries * (connect_s + seconds("haproxy.cfg", "timeout server")) + connect_s
+    assert sent_s * 1000 <= idempotency.PROXY_MS + idempotency.HANDSHAKE_MS
 
 
 def test_clients_retry_within_the_window() -> None:

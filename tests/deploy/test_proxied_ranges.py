@@ -21,7 +21,7 @@ from tests.support.fake_node import Handler, Peer
 from tests.support.proxies import proxies, proxy_process
 
 NDJSON = {"Accept": "application/x-ndjson"}
-SHORT_TIMEOUT = {"(6s|5500ms)": "1s"}  # shortens the proxies' read timeout
+SHORT_TIMEOUT = {"5500ms": "1s"}  # shortens the proxies' read timeout
 KEYS, VALUE = 600, b"v" * 100_000  # 60 MB, more than all socket buffers on the path hold
 MAX_GROWTH_KB = 16_000  # allowed memory growth per process
 

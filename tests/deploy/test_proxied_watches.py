@@ -19,7 +19,7 @@ from tests.support.requirements import needs_program
 
 SHORT = {
     "nginx": {"5500ms": "500ms", "10s": "500ms", "15s": "500ms"},
-    "haproxy": {"6s": "500ms", "10s": "500ms", "15s": "500ms", "30s": "500ms"},
+    "haproxy": {"5500ms": "500ms", "10s": "500ms", "15s": "500ms", "30s": "500ms"},
 }
 LINES = 8
 

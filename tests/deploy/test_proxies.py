@@ -12,6 +12,7 @@ import subprocess
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 from threading import Thread
@@ -41,6 +42,7 @@ class FakeNode:
         self.drop, self.status, self.delay_s = False, 200, 0.0
         self.seen: list[str] = []
         self.keys: list[str] = []
+        self.accepted = 0  # on the client port
         self.listeners: list[socket.socket] = []
         self.open: dict[socket.socket, asyncio.Task[None]] = {}
 
@@ -54,7 +56,7 @@ class FakeNode:
     async def start(self) -> None:
         loop = asyncio.get_running_loop()
         for port, handler in self.ports.items():
-            listener = socket.create_server(("127.0.0.1", port))
+            listener = socket.create_server(("127.0.0.1", port), backlog=1024)
             loop.add_reader(listener, self._accept, listener, handler)
             self.listeners.append(listener)
 
@@ -75,6 +77,7 @@ class FakeNode:
     def _accept(self, listener: socket.socket, handler: Callable[[str], int]) -> None:
         """Accept by hand, since closing an asyncio server leaks a just-accepted connection."""
         connection, _ = listener.accept()
+        self.accepted += handler == self._kv
         self.open[connection] = asyncio.create_task(self._serve(connection, handler))
 
     async def _serve(self, connection: socket.socket, handler: Callable[[str], int]) -> None:
@@ -140,6 +143,14 @@ def fakes() -> Iterator[FakeCluster]:
         yield cluster
 
 
+def allow_many_files(stack: ExitStack) -> None:
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if limits[1] < 8192:
+        pytest.skip("too few open files are allowed")
+    stack.callback(resource.setrlimit, resource.RLIMIT_NOFILE, limits)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(limits[0], 8192), limits[1]))
+
+
 def write(front: int, method: str) -> Answer:
     return request(front, method, "/kv" if method == "POST" else "/kv/a", b"x")
 
@@ -150,6 +161,27 @@ def test_reads_reach_every_node(name: str, fakes: FakeCluster, tmp_path: Path) -
     with proxy(name, fakes.ports, tmp_path) as front:
         assert {get(front, "a").status for _ in range(30)} == {200}
     assert min(fakes.seen("GET")) > 0
+
+
+@proxies
+@pytest.mark.parametrize("method", ["GET", "PUT"])
+def test_connections_are_kept_for_hundreds_of_clients(name, method, fakes, tmp_path) -> None:
+    clients, opened = 600, []
+    with ExitStack() as stack:
+        allow_many_files(stack)
+        front = stack.enter_context(proxy(name, fakes.ports, tmp_path))
+        connect = partial(HTTPConnection, "127.0.0.1", front, timeout=30)
+        connections = [stack.enter_context(closing(connect())) for _ in range(clients)]
+        for node in fakes.nodes:
+            node.delay_s = 0.3  # so that the requests overlap
+        for _ in range(5):
+            for each in connections:
+                each.request(method, "/leases")
+            for each in connections:
+                with each.getresponse() as response:
+                    assert response.status == 200
+            opened.append(sum(node.accepted for node in fakes.nodes))
+    assert opened[-1] < 1.5 * clients, opened
 
 
 @needs_program("nginx")
@@ -393,12 +425,8 @@ def test_nginx_skips_a_silent_node_although_its_client_has_moved_on(
 def test_idle_clients_use_up_neither_the_proxy_nor_a_node(
     name: str, fakes: FakeCluster, tmp_path: Path
 ) -> None:
-    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if limits[1] < 8192:
-        pytest.skip("too few open files are allowed")
     with ExitStack() as stack:
-        stack.callback(resource.setrlimit, resource.RLIMIT_NOFILE, limits)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (max(limits[0], 8192), limits[1]))
+        allow_many_files(stack)
         front = stack.enter_context(proxy(name, fakes.ports, tmp_path))
         for _ in range(2200):
             client = stack.enter_context(closing(HTTPConnection("127.0.0.1", front, timeout=5)))

@@ -118,7 +118,9 @@ def nginx(network: Network, root: Path, i: int) -> list[str]:
 def haproxy(network: Network, root: Path, i: int) -> list[str]:
     """Return an HAProxy command line, configured to treat node i as the leader."""
     text = re.sub(
-        r"timeout server \ds", "timeout server 600ms", (ROOT / "config" / "haproxy.cfg").read_text()
+        r"timeout server 5500ms",
+        "timeout server 600ms",
+        (ROOT / "config" / "haproxy.cfg").read_text(),
     )
     text = text.replace("GET /primary", "GET /health").replace("8090", str(BALANCER + i))
     for port, node in ((8081, i), (8082, REACHABLE), (8083, REACHABLE)):
