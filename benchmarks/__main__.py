@@ -41,7 +41,7 @@ PROGRAMS = {
     "processes": ("--rounds 1 --seconds 0.03 --keys 300", "--rounds 3"),
     "proxied": (
         "--rounds 1 --seconds 0.1 --tail-seconds 0.1 --keys 300",
-        "--rounds 5 --seconds 0.4 --tail-seconds 0.7 --keys 3000",
+        "--rounds 5 --seconds 0.4 --tail-seconds 0.7 --keys 3000 --no-tls",
     ),
     "replicated": ("--rounds 1 --seconds 0.2 --tail-seconds 0.2 --keys 1000", "--rounds 3"),
     "startup": ("--rounds 1", "--rounds 5"),

@@ -170,14 +170,18 @@ async def drive(
     return round
 
 
-def measure(port: int, protocol: type[Connection], load: Load) -> Sample:
+def measure(
+    port: int, protocol: type[Connection], load: Load, tls: ssl.SSLContext | None = None
+) -> Sample:
     """Run one round of puts or gets."""
     value = load.value
     requests = [
         protocol.encode_put(key, value) if load.operation == "put" else protocol.encode_get(key)
         for key in load.keys
     ]
-    round = uvloop.run(drive(port, protocol, cycle(requests), load.clients, load.seconds, WARMUP_S))
+    round = uvloop.run(
+        drive(port, protocol, cycle(requests), load.clients, load.seconds, WARMUP_S, tls=tls)
+    )
     return Sample.of(round.latencies_ns, time.perf_counter() - round.started)
 
 
@@ -186,8 +190,9 @@ def preload(
     protocol: type[Connection],
     items: Iterable[tuple[str, bytes]],
     seconds: float = 600.0,
+    tls: ssl.SSLContext | None = None,
 ) -> None:
     """Put every item once."""
     requests = (protocol.encode_put(key, value) for key, value in items)
-    if uvloop.run(drive(port, protocol, requests, 64, seconds)).stopped:
+    if uvloop.run(drive(port, protocol, requests, 64, seconds, tls=tls)).stopped:
         raise TimeoutError(f"preloading took more than {seconds:g} s")

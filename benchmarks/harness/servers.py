@@ -36,6 +36,9 @@ class Dengine(Cluster):
         if tree != ROOT:
             self.prelude = f"import sys; sys.path.insert(0, {str(tree)!r})"
 
+    def client_ports(self) -> list[int]:
+        return [node.http for node in self.nodes.values()]
+
     def leader_port(self) -> int:
         return self.nodes[self.wait_leader()].http
 

@@ -56,6 +56,13 @@ NGINX.add("put, 1,000/s: p99", chart="Put through Nginx, p99 at 1,000/s", summar
 NGINX.add_rate("put, 64 clients", chart="Puts through Nginx, 64 clients", summary=True)
 NGINX.add_rate("get, 64 clients", chart="Reads through Nginx, 64 clients", summary=True)
 
+# Its table names its own machine, so it can be published without the others.
+MANY_CLIENTS = Section("Nginx with many connections", "Nginx, DiskFirst ", "s", ETCD)
+MANY_CLIENTS.add_rate("put, 256 clients", summary=True)
+MANY_CLIENTS.add_rate("get, 256 clients", summary=True)
+MANY_CLIENTS.add_rate("put, 256 clients, TLS", summary=True)
+MANY_CLIENTS.add_rate("get, 256 clients, TLS", summary=True)
+
 # Not published. It replaces NGINX in the summary of a machine without Nginx.
 NO_NGINX = Section("Three nodes, without Nginx", "Leader, DiskFirst ", "s", ETCD)
 NO_NGINX.add("put, 1 client: p50", summary=True)

@@ -4,7 +4,16 @@ from statistics import median
 from textwrap import fill, wrap
 
 from benchmarks.report.figures import LIMIT, Row, Run, amount, number
-from benchmarks.report.sections import DISTANCE, NO_NGINX, SECTIONS, STARTING, USES, Section
+from benchmarks.report.sections import (
+    DISTANCE,
+    MANY_CLIENTS,
+    NGINX,
+    NO_NGINX,
+    SECTIONS,
+    STARTING,
+    USES,
+    Section,
+)
 
 NOISY = 0.1  # above this share of background load, a run should be repeated
 HEAD = ["dengine", "peer", "ratio (95% CI)"]
@@ -39,7 +48,7 @@ def summary(run: Run) -> list[str]:
     """Return the lines that end a run: the main figures, each beside its fastest peer."""
     lines: list[str] = []
     shown = set()  # two sections may compare one measurement with different peers
-    for section in (NO_NGINX, *SECTIONS):
+    for section in (NO_NGINX, NGINX, MANY_CLIENTS, *SECTIONS[1:]):
         body = []
         for figure in (each for each in section.figures.values() if each.summary):
             ours = run.measurements.get(figure.measurement, {}).get("dengine")
@@ -85,7 +94,11 @@ def distance_table(run: Run) -> str:
     for row in run.best_rows(DISTANCE.figures.values()):
         floor = run.measurements[row.figure.measurement]["floor"][0]
         table.append([*published([row])[:-1], amount(floor, row.figure.unit)])
-    return f"{as_markdown(table)}\nMeasured on {run.machine}, with etcd {run.versions['etcd']}.\n"
+    return as_markdown(table) + measured_on(run)
+
+
+def measured_on(run: Run) -> str:
+    return f"\nMeasured on {run.machine}, with etcd {run.versions['etcd']}.\n"
 
 
 def markdown(run: Run) -> dict[str, str]:
@@ -94,6 +107,8 @@ def markdown(run: Run) -> dict[str, str]:
     parts = {section.title: section_table(run, section) for section in SECTIONS}
     if run.best_rows(DISTANCE.figures.values()):
         parts[DISTANCE.title] = distance_table(run)
+    if len(run.best_rows(MANY_CLIENTS.figures.values())) == len(MANY_CLIENTS.figures):
+        parts[MANY_CLIENTS.title] = section_table(run, MANY_CLIENTS) + measured_on(run)
     return parts | {"setup": f"{source}\n"}
 
 

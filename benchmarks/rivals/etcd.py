@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shutil
+import ssl
 import subprocess
 from base64 import b64encode
 from functools import cache
@@ -12,7 +13,7 @@ from typing import Any, NamedTuple, Self
 
 from benchmarks.harness.load import HOST
 from benchmarks.rivals.grpc import GrpcConnection
-from tests.support.cluster import Answer, eventually, free_ports, request
+from tests.support.cluster import CONTEXTS, Answer, eventually, free_ports, request
 
 WAIT_S = 30.0
 
@@ -52,6 +53,20 @@ class Etcd:
         self.ports = dict(enumerate(free_ports(nodes), 1))
         self.peer_urls = {i: f"http://{HOST}:{port}" for i, port in enumerate(free_ports(nodes), 1)}
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self.scheme = "http"
+
+    def encrypt(self, certs: Path) -> None:
+        """Use TLS for clients and peers from the next start, with the certificate certs/n1.crt."""
+        self.scheme = "https"
+        self.peer_urls = {i: url.replace("http:", "https:") for i, url in self.peer_urls.items()}
+        self.arguments += (f"--peer-trusted-ca-file={certs}/ca.crt",)
+        for side in ("", "peer-"):
+            self.arguments += (
+                f"--{side}cert-file={certs}/n1.crt",
+                f"--{side}key-file={certs}/n1.key",
+            )
+        for port in self.ports.values():
+            CONTEXTS[port] = ssl.create_default_context(cafile=certs / "ca.crt")
 
     def __enter__(self) -> Self:
         try:
@@ -70,7 +85,7 @@ class Etcd:
         assert binary is not None
         members = ",".join(f"n{i}={url}" for i, url in self.peer_urls.items())
         for i in nodes:
-            url, peer_url = f"http://{HOST}:{self.ports[i]}", self.peer_urls[i]
+            url, peer_url = f"{self.scheme}://{HOST}:{self.ports[i]}", self.peer_urls[i]
             with (self.directory / f"n{i}.log").open("ab") as log:
                 self.processes[i] = subprocess.Popen(
                     [
@@ -121,6 +136,9 @@ class Etcd:
             )
 
         return eventually("etcd elects a leader", leader, WAIT_S)
+
+    def client_ports(self) -> list[int]:
+        return [*self.ports.values()]
 
     def leader_port(self) -> int:
         return self.ports[self.wait_leader()]

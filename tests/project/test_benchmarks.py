@@ -23,7 +23,7 @@ from benchmarks.harness.sample import Sample
 from benchmarks.harness.servers import Dengine
 from benchmarks.report import tables
 from benchmarks.report.figures import Figure, Row, Run, Unit
-from benchmarks.report.sections import FIGURES
+from benchmarks.report.sections import FIGURES, MANY_CLIENTS
 from benchmarks.rivals import nginx
 from benchmarks.rivals.names import APSW, GLIDE, LMDB, SQLITE
 from tests.support.cluster import ROOT
@@ -179,9 +179,10 @@ def test_the_programs_of_make_bench_measure_their_figures(tmp_path: Path, name, 
         [sys.executable, "-m", f"benchmarks.{name}", *arguments], cwd=ROOT, check=True, timeout=120
     )
     results = json.loads((tmp_path / "json").read_text())["measurements"]
+    figures = [*FIGURES, *MANY_CLIENTS.figures.values()]
     assert (
         set(results)
-        >= {f.measurement for f in FIGURES if f.measurement.startswith(prefix)}
+        >= {f.measurement for f in figures if f.measurement.startswith(prefix)}
         != set()
     )
 

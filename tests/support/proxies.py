@@ -1,6 +1,8 @@
 """Runs Nginx or HAProxy with the shipped configuration, on ports that the test chooses."""
 
 import re
+import shutil
+import ssl
 import subprocess
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -8,7 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import ROOT, eventually, free_ports, request
+from dengine.deploy.plan import Plan
+from dengine.deploy.proxies import proxy as generated
+from tests.support.cluster import CONTEXTS, ROOT, eventually, free_ports, request
 from tests.support.requirements import needs_program, program
 
 SHIPPED = [8081, 8082, 8083, 10001, 10002, 10003]
@@ -19,21 +23,32 @@ proxies = pytest.mark.parametrize(
 
 
 @contextmanager
-def proxy(name: str, ports: list[int], folder: Path) -> Iterator[int]:
+def proxy(name: str, ports: list[int], folder: Path, certs: Path | None = None) -> Iterator[int]:
     """Run the shipped configuration with `ports` in place of SHIPPED; yield the frontend port."""
-    with proxy_process(name, ports, folder) as (front, _):
+    with proxy_process(name, ports, folder, certs=certs) as (front, _):
         yield front
 
 
 @contextmanager
 def proxy_process(
-    name: str, ports: list[int], folder: Path, changes: Mapping[str, str] | None = None
+    name: str,
+    ports: list[int],
+    folder: Path,
+    changes: Mapping[str, str] | None = None,
+    certs: Path | None = None,
 ) -> Iterator[tuple[int, "subprocess.Popen[bytes]"]]:
-    """Like `proxy`, but also yield the process. `changes` replaces words in the configuration."""
+    """Like `proxy`, but also yield the process. `changes` replaces words in the configuration.
+
+    With `certs`, which has ca.crt and proxy.crt, it is that of `dengine init --secure`.
+    """
     binary = program(name)
     (front,) = free_ports(1)
     source = ROOT / "config" / {"nginx": "nginx.conf", "haproxy": "haproxy.cfg"}[name]
     text = source.read_text()
+    if certs is not None:
+        text = generated(name, Plan(proxies=(name,), secure=True))
+        shutil.copytree(certs, folder, dirs_exist_ok=True)
+        CONTEXTS[front] = ssl.create_default_context(cafile=certs / "ca.crt")
     for old, new in zip([FRONT[name], *SHIPPED], [front, *ports], strict=True):
         text = re.sub(rf"\b{old}\b", str(new), text)
     for word, other in (changes or {}).items():
