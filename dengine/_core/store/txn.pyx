@@ -8,6 +8,7 @@ from libc.string cimport memcmp, memcpy, memset
 from dengine._core.base.fields cimport order_of, read_from
 from dengine._core.base.interfaces cimport (CONFLICT, LEASE_GONE, LOCK_KEY, MAX_KEY, NO_NUMBER, OK,
                                             TOO_MUCH, Item, unlikely)
+from dengine._core.base.sizes cimport TINY
 from dengine._core.store.command cimport COMMAND_HEADER, DELETE, PUT, TXN, command_decode
 from dengine._core.store.leases cimport is_lock_key
 from dengine._core.store.numbers cimport DIGITS, AddValidator, add_up
@@ -545,7 +546,9 @@ cdef uint64_t bytes_read(KV kv, Reader r, uint64_t *rows) noexcept:
             size += bytes_read(kv, inner, rows)
         elif op.head.kind == READ and (item := kv.get(op.key, op.head.key_size)) != NULL:
             size += item.key_size + item.value_size
-        elif op.head.kind == LIST and not op.head.flags & ONLY_COUNT:
+        elif op.head.kind == LIST and op.head.flags & ONLY_COUNT:
+            size += TINY                        # its result is short, but its work is not
+        elif op.head.kind == LIST:
             begin_range(kv.root, &span, op.key, op.head.key_size, op.end, op.head.end_size,
                         op.head.flags & REVERSE)
             last = rows[0] + (op.head.number or <uint64_t>MAX_SCANNED_KEYS)

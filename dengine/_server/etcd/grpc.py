@@ -200,6 +200,7 @@ class Grpc:
         sent = 0
         service = (await call.receive("HealthCheckRequest", required=True)).service
         if watch:
+            gate.current().is_stream = True
             call.mark_endless()
         elif service:
             raise EtcdError(errors.NOT_FOUND, "unknown service")
@@ -211,7 +212,7 @@ class Grpc:
             if not watch:
                 return
             await asyncio.sleep(HEALTH_S)
-            await gate.admit(0)
+            await gate.admit(gate.SMALL)
 
     # ---------------------------------------------------------------------------- authentication
     async def admit(self, call: Call, method: Method, *, stale: bool) -> Caller:

@@ -163,7 +163,7 @@ async def commit(engine: EngineBase, caller: Caller, command: bytes) -> TxnResul
 async def admit(size: int) -> None:
     """Wait until the current request may work on about `size` bytes."""
     work = current()
-    if (turn := work.turn(size)) is not None:
+    if size > TINY_BYTES and (turn := work.turn(size)) is not None:
         await turn
     if work.caller is not UNRESTRICTED:
         work.check_caller()
