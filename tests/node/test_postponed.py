@@ -89,6 +89,20 @@ def test_renewal_on_the_socket_does_not_wait_behind_a_read(tmp_path):
         run(main())
 
 
+def test_large_call_on_the_socket_needs_no_turn_among_small_ones(tmp_path):
+    """With two turns, it could lose the first whenever it waits for the second."""
+
+    async def main():
+        async with dengine.Engine.open(cluster.nodes[1].data, shared=True) as engine:
+            await engine.put("rows/1", LARGE)
+            (cluster.nodes[1].directory / "hold-small").touch()
+            assert await engine._call("get_many", [b"rows/1"]) == [LARGE.encode()]
+            (cluster.nodes[1].directory / "hold-small").unlink()
+
+    with Holding(tmp_path, 1) as cluster:
+        run(main())
+
+
 def test_checks_and_renewals_of_any_size_wait_behind_nothing(tmp_path):
     [etcd] = free_ports(1)
     with Holding(tmp_path, 1, settings={"etcd.port": etcd}) as cluster:

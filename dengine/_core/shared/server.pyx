@@ -265,11 +265,11 @@ cdef class Connection:
         return item != NULL and item.value_size > SMALL
 
     cdef int start_call(self, const RequestHead *head, Pending pending) except -1:
-        """Return a CallState."""
+        """Return a CallState. A call starts anew after each wait, so it may need only one turn."""
         cdef const char *body = <const char *>(head + 1)
         cdef bint is_renewal = body[:min(head.size, len(RENEWAL))] == RENEWAL
         cdef bint is_long = head.size > LONG_CALL and not is_renewal
-        if not self.calls.backlog.take_turn(SMALL + is_long, is_renewal):
+        if is_long and not self.calls.backlog.take_turn():
             return POSTPONED
         try:
             name, args = <tuple>unpack(body[:head.size])
@@ -284,6 +284,8 @@ cdef class Connection:
             self.send_result(head.id, error)
             return STARTED
         if read is None:
+            if not (is_long or self.calls.backlog.take_turn(0, is_renewal)):
+                return POSTPONED
             if head.id != 0:
                 self.in_flight += HEAVY
             self.calls.start(head.id, name, args, head.policy, head.timeout_ms / 1000.0,
@@ -294,7 +296,7 @@ cdef class Connection:
         pending.policy = LINEARIZABLE if name == "lock_position" else head.policy
         if not self.core.may_read(pending.policy):
             return NEEDS_CONSISTENCY
-        if pending.is_large and not is_long and not self.calls.backlog.take_turn():
+        if not (is_long or self.calls.backlog.take_turn(SMALL + pending.is_large)):
             return POSTPONED
         count_instant(&self.core.results.reads)
         self.respond_to_read(pending)
