@@ -31,6 +31,7 @@ from dengine import Client, Engine, errors
 from dengine._core.calls.writes import Write
 from dengine._core.store.scan import Part
 from dengine._core.store.txn_builder import build_txn, with_idempotency_key
+from dengine._server import gate
 from dengine._server.etcd.gateway import Gateway
 from dengine._server.etcd.messages import ENUMS, MESSAGES
 from dengine._server.http.handler import Request, Response, with_problems
@@ -178,6 +179,7 @@ def transaction(rng: random.Random, nested: bool = False) -> dict[str, Any]:
 async def txn(rng: random.Random, engine: Engine) -> bool:
     headers = {"idempotency-key": str(rng.random())} if rng.random() < 0.3 else {}
     request = Request("POST", "/txn", "", headers, body_of(rng, transaction(rng)))
+    gate.begin(request, request.path)
     return await accepted(await Transactions(engine, LIMITS)(request))
 
 
@@ -248,6 +250,7 @@ async def etcd(rng: random.Random, engine: Engine) -> bool:
     } | {"watch": "WatchRequest"}
     path = rng.choice([*kinds, *["kv/txn", "kv/txn", "kv/put", "kv/range"] * 5])
     request = Request("POST", f"/v3/{path}", "", {}, body_of(rng, message(rng, kinds[path])))
+    gate.begin(request, request.path)
     with suppress(TimeoutError):  # a lock or a watch may wait
         async with asyncio.timeout(0.01 if path in ("watch", "lock/lock") else None):
             return await accepted(await gateway.handler("POST", request.path)(request))

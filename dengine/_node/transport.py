@@ -2,8 +2,8 @@
 
 The listener detects whether a connection uses TLS, and paces and limits the handshakes. It serves
 plaintext ports too, as the standard loop's server leaves a connection open if it is closed just
-after accepting it. uvloop's server takes a third of the work, but accepts only one connection in each
-iteration of the loop, so there the listener accepts the others.
+after accepting it. uvloop's server takes a third of the work, but accepts only one connection in
+each iteration of the loop, so there the listener accepts the others.
 """
 
 from __future__ import annotations

@@ -18,10 +18,12 @@ import pytest
 from dengine import Client, Engine, config
 from dengine._core.calls import leases
 from dengine._core.http.access import UNRESTRICTED
+from dengine._server import gate
 from dengine._server.etcd.cluster import configured_urls
 from dengine._server.etcd.kv import Keys
 from dengine._server.etcd.leases import granted
 from dengine._server.etcd.messages import RangeRequest, RequestOp
+from dengine._server.http.handler import Request
 from dengine.config._schema import Limits
 from dengine.errors import UnavailableError
 from tests.cli.invoke import dengine as cli
@@ -371,6 +373,7 @@ def test_txn_reads_either_end_of_a_range_above_its_read_limit(tmp_path: Path) ->
             await engine.wait_leader(timeout=WITHIN_S)
             for number in range(35):
                 await engine.put(f"k{number}", bytes(1 << 20))
+            gate.begin(Request("POST", "/v3/kv/txn", "", {}, b""), "/v3/kv/txn")
             keys = Keys(engine, Limits(value_bytes=1 << 20), 128)
             for order, key in ((1, b"k0"), (2, b"k9")):
                 read = RangeRequest(key=b"k", range_end=b"l", limit=1, sort_order=order)
