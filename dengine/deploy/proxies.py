@@ -59,10 +59,10 @@ HANDSHAKE_TIMES = {
     "last within 13 s": "last within 15 s",
     "check 500ms": "check 1s   ",
     "One result of a check changes the state. A refused connection also marks a node down.": (
-        "Two failed checks mark a node down. A dead node fails both at once."
+        "Four failed checks mark a node down. A dead node fails them at once."
     ),
     "inter 150ms fall 1 rise 1 observe layer4 error-limit 1 on-error mark-down": (
-        "inter 1s fastinter 1ms downinter 500ms fall 2 rise 1"
+        "inter 1s fastinter 1ms downinter 500ms fall 4 rise 1"
     ),
     "downinter 150ms": "downinter 500ms",
 }
