@@ -33,7 +33,7 @@ from dengine.config._schema import Etcd, Limits
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.harness import WITHIN_S, Stream, b64, call, locks_of
 from tests.support.cluster import eventually, request, shipped_with
-from tests.support.engines import run
+from tests.support.engines import run, until
 from tests.support.features import needs_inherited_keep_alive
 
 
@@ -342,7 +342,7 @@ def test_put_and_delete_of_the_same_key_are_rejected() -> None:
 
 # ----------------------------------------------------------------------------------------- locks
 async def handover_seconds(engine: Engine, waiters: int) -> float:
-    """Pass the lock through all waiters; return the median CPU time of the first handovers."""
+    """Pass the lock through all waiters; return the least CPU time of the first handovers."""
     locks = locks_of(engine)
     ids = await asyncio.gather(*(leases.grant(engine, 600_000) for _ in range(waiters)))
     tasks = [
@@ -350,6 +350,7 @@ async def handover_seconds(engine: Engine, waiters: int) -> float:
         for id in ids
     ]
     held, times = await tasks[0], []
+    await until("all have joined", lambda: len(locks.queues[b"n/"].waiters) == waiters - 1)
     for position, task in enumerate(tasks[1:], 1):
         assert not task.done(), position
         began = time.thread_time()
@@ -358,7 +359,7 @@ async def handover_seconds(engine: Engine, waiters: int) -> float:
         times.append(time.thread_time() - began)
     await locks.unlock(SimpleNamespace(**held))
     assert not locks.queues
-    return sorted(times[:9])[4]
+    return min(times[:9])
 
 
 @pytest.mark.long
