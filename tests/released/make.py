@@ -1,21 +1,27 @@
-"""Creates `data-RELEASE.tar.xz`, an archive of data directories written by a released version.
+"""Stores data with a released version, in those of its two archives that do not exist yet.
 
     python -m tests.released.make RELEASE
 
-`content.json` in the archive holds the output of content.py for each directory. Create an archive
-once, with that version, and never regenerate it with a later one.
+data-RELEASE.tar.xz has stores and a cluster with plain keys, and `content.json` describes them.
+features-RELEASE.tar.xz has what the programs in stored/ and the clusters in clusters.py write, with
+backups and an export. Its `features.json` has the content that the release acknowledged.
+Create an archive once, with that version, and never regenerate it with a later one.
 """
 
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 import sys
 import tarfile
 import tempfile
 from pathlib import Path
+from typing import Any
 
 from tests.released import versions
+from tests.released.clusters import CLUSTERS
+from tests.shared.processes import has_exited, node_pid
 from tests.support.cluster import eventually, kv_path, request
 
 CONTENT = Path(__file__).with_name("content.py")
@@ -26,19 +32,45 @@ ALONE = {
     "mem-killed": ("MemFirst", "killed"),
 }
 KEYS = 40
+# The programs in stored/, and the first release that runs each.
+PROGRAMS = {
+    "keys": "0.1",
+    **dict.fromkeys(("locks", "ledger"), "0.2"),
+    **dict.fromkeys(("states", "taxes", "values", "caches", "queues"), "0.3"),
+}
+SHARED = {"taxes": "shared", "caches": "", "queues": ""}  # where a program starts a helper
 
 
-def archive(release: str) -> Path:
-    return Path(__file__).with_name(f"data-{release}.tar.xz")
+def archive(kind: str, release: str) -> Path:
+    return Path(__file__).with_name(f"{kind}-{release}.tar.xz")
 
 
 def unpacked(release: str, where: Path, *names: str) -> Path:
-    """Extract the named directories of a released version's archive into `where`."""
-    with tarfile.open(archive(release)) as packed:
-        packed.extraction_filter = lambda member, _: member  # Python 3.11.2 has no `filter=`
-        wanted = (each for each in packed if each.name.split("/")[0] in ("content.json", *names))
-        packed.extractall(where, wanted)
-    return where
+    """Extract the named entries of a released version's archives into `where`."""
+    missing = set(names)
+    for kind, description in (("data", "content.json"), ("features", "features.json")):
+        with tarfile.open(archive(kind, release)) as packed:
+            packed.extraction_filter = lambda member, _: member  # Python 3.11.2 has no `filter=`
+            wanted = (each for each in packed if each.name.split("/")[0] in (description, *names))
+            packed.extractall(where, wanted)
+            missing -= {*packed.getnames()}
+        if not missing:
+            return where
+    raise FileNotFoundError(f"the archives of {release} lack {min(missing)}")
+
+
+def output(tree: Path, *words: str | Path) -> str:
+    done = versions.run(tree, *words)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def run_program(tree: Path, name: str, what: str, directory: Path, release: str) -> Any:
+    """Run a program in stored/, and wait for the end of its helper."""
+    printed = output(tree, CONTENT.with_name("stored"), name, what, directory, release)
+    if name in SHARED:
+        eventually("the helper exits", lambda: has_exited(node_pid(directory / SHARED[name])), 60)
+    return json.loads(printed)
 
 
 def fill(tree: Path, directory: Path, strategy: str, how: str) -> dict[str, object]:
@@ -75,58 +107,60 @@ def fill_cluster(cluster: versions.Mixed) -> dict[str, object]:
     return {"results": results}
 
 
-def poison(where: Path, released: Path) -> None:
-    """Crash version 0.2 with a transaction that its Idempotency-Key makes too large."""
+def write_data(release: str, where: Path) -> None:
+    released, level = versions.RELEASED[release], versions.LEVELS[release]
+    content = {name: fill(released, where / name, *how) for name, how in ALONE.items()}
+    with versions.Mixed(where / "run", dict.fromkeys((1, 2, 3), released)) as cluster:
+        content["cluster"] = fill_cluster(cluster)
+    for node in cluster.nodes.values():
+        node.data.rename(where / f"n{node.id}")
+    (where / "content.json").write_text(json.dumps(content, indent=1))
+    output(released, CONTENT.with_stem("level3"), "fill", where / f"level{level}")
 
-    def send(size: int, **headers: str) -> int:
-        steps = [
-            {"put": {"key": "a", "value": "x" * 600_000}},
-            {"put": {"key": "b", "value": "y" * size}},
-        ]
-        return request(
-            node.http, "POST", "/txn", json.dumps({"then": steps}).encode(), headers
-        ).status
 
-    with versions.Mixed(where / "poison", {1: released}, n=1, strategy="DiskFirst") as cluster:
-        node = cluster.nodes[1]
-        assert cluster.put(1, "kept", "before").status == 200
-        size = 452_900
-        while send(size) != 200:
-            size -= 1
-        assert send(size, **{"Idempotency-Key": "once"}) != 200
-        eventually("the node stops", lambda: not node.alive, 10)
-    node.data.rename(where / "poisoned")
+def write_features(release: str, where: Path) -> None:
+    tree = versions.RELEASED[release]
+    content = {
+        name: run_program(tree, name, "write", where / name, release)
+        or run_program(tree, name, "read", where / name, release)
+        for name, first in PROGRAMS.items()
+        if release in versions.since(first)
+    }
+    output(tree, "-m", "dengine", "backup", where / "keys", where / "keys.backup")
+    if release in versions.since("0.6"):
+        exported = output(tree, "-m", "dengine", "export", "--dir", where / "keys")
+        (where / "keys.jsonl").write_text(exported)
+    if "locks" in content:  # again, in a store that begins at cluster version 1, after a jump
+        backup = unpacked("0.1", where / "run", "keys.backup") / "keys.backup"
+        output(tree, "-m", "dengine", "restore", backup, where / "risen")
+        content["risen"] = run_program(tree, "locks", "write", where / "risen", release)
+    for name, kind in CLUSTERS.items():
+        if release in versions.since(kind.first):
+            with kind(where / "run" / name, dict.fromkeys((1, 2, 3), tree)) as cluster:
+                content[name] = cluster.write()
+                cluster.kill(*cluster.nodes)  # the copies have no snapshot
+                for i, node in cluster.nodes.items():
+                    shutil.copytree(node.data, where / name / f"n{i}", ignore=without_sockets)
+                cluster.start(*cluster.nodes)
+                (where / f"{name}.backup").write_bytes(cluster.backup())
+    content["python"] = sys.version_info[:2]
+    (where / "features.json").write_text(json.dumps(content))
+
+
+def without_sockets(directory: str, names: list[str]) -> list[str]:
+    return [name for name in names if Path(directory, name).is_socket()]
 
 
 def main(release: str) -> None:
     versions.build(release)
-    released, level = versions.RELEASED[release], versions.LEVELS[release]
-    with tempfile.TemporaryDirectory() as scratch:
-        where = Path(scratch)
-        content = {name: fill(released, where / name, *how) for name, how in ALONE.items()}
-        cluster = versions.Mixed(where / "run", dict.fromkeys((1, 2, 3), released))
-        with cluster:
-            if level > 1:
-                assert request(cluster.nodes[1].health, "POST", "/admin/upgrade").status == 200
-            content["cluster"] = fill_cluster(cluster)
-        for node in cluster.nodes.values():
-            node.data.rename(where / f"n{node.id}")
-        (where / "content.json").write_text(json.dumps(content, indent=1))
-        names = ["content.json", *ALONE, "n1", "n2", "n3"]
-        if level == 2:
-            poison(where, released)
-            names.append("poisoned")
-        if level > 1:
-            name = f"level{level}"
-            program = CONTENT.with_stem(f"level{min(level, 3)}")  # later versions add no calls
-            done = versions.run(released, program, "fill", where / name)
-            assert done.returncode == 0, done.stderr
-            names.append(name)
-        subprocess.run(
-            ["tar", "-cJf", archive(release), "--owner=0", "--group=0", *names],
-            cwd=where,
-            check=True,
-        )
+    for kind, write in (("data", write_data), ("features", write_features)):
+        if not archive(kind, release).exists():
+            with tempfile.TemporaryDirectory() as scratch:
+                write(release, where := Path(scratch))
+                names = sorted(each.name for each in where.iterdir() if each.name != "run")
+                options = ["--owner=0", "--group=0", "--exclude=node.log"]
+                command = ["tar", "-cJf", archive(kind, release), *options, *names]
+                subprocess.run(command, cwd=where, check=True)
 
 
 if __name__ == "__main__":

@@ -30,10 +30,11 @@ COMMITS = {
     "0.6": "59b4d6d2",
     "0.7": "9ddd4f29",
     "0.8": "3980e969",
+    "0.9": "4444f83c",
 }
 PREVIOUS = [*COMMITS][-1]
 # The highest cluster version of each release, and of the current version.
-LEVELS = {"0.1": 1, "0.2": 2, "0.3": 3, "0.4": 4, "0.5": 4, "0.6": 5, "0.7": 5, "0.8": 5}
+LEVELS = {"0.1": 1, "0.2": 2, "0.3": 3, "0.4": 4, "0.5": 4, "0.6": 5, "0.7": 5, "0.8": 5, "0.9": 5}
 LEVEL = 5
 RELEASED = {release: ROOT / "build" / "released" / release for release in LEVELS}
 THIS = Path(os.environ.get("DENGINE_TREE", ROOT)).resolve()
@@ -44,6 +45,10 @@ WAIT_S = 120.0
 
 def is_built(release: str) -> bool:
     return (RELEASED[release] / "built").exists()
+
+
+def since(first: str) -> list[str]:
+    return [*LEVELS][[*LEVELS].index(first) :]
 
 
 def releases(since: int = 1, until: int = LEVEL) -> list[Any]:
