@@ -101,8 +101,8 @@ test: ## run the quick tests: TESTS=tests/http
 test-long: $(BUILT_TESTS) $(INSTALLED) ## run the slow tests, and those that need root or a server: TESTS=
 	$(PYTEST) --tier long $(TESTS)
 
-released: $(BUILT_TESTS) $(INSTALLED) ## build earlier releases, and test with them: RELEASES=previous TESTS=
-	$(RUN) -m tests.released.versions $(RELEASES)
+released: $(BUILT_TESTS) $(INSTALLED) ## build the previous release, and test with it: TESTS=
+	$(RUN) -m tests.released.versions
 	$(PYTEST) --tier released $(TESTS)
 
 test-all: $(BUILT_TESTS) $(INSTALLED) ## run all tests, or all in TESTS=

@@ -162,9 +162,8 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         is_present, reason = mark.args
         if not is_present():
             pytest.skip(reason)
-    for mark in item.iter_markers("released"):
-        if not versions.is_built(*mark.args):
-            pytest.skip(f"release {mark.args[0]} is not built: make released")
+    if item.get_closest_marker("released") and not versions.is_built():
+        pytest.skip(f"release {versions.PREVIOUS} is not built: make released")
 
 
 @pytest.fixture(autouse=True)

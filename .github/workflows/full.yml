@@ -19,7 +19,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0  # the releases are built from the history
+          fetch-depth: 0  # the previous release is built from the history
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:

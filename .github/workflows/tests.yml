@@ -24,7 +24,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0  # some tests read earlier releases from the history
+          fetch-depth: 0  # the previous release is built from the history
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
@@ -39,7 +39,7 @@ jobs:
         if: matrix.python == '3.11'
       - run: make test
       - run: make test-long
-      - run: make released RELEASES=previous
+      - run: make released
 
   arm:  # emulation on x86-64 hides faults of memory ordering
     runs-on: ubuntu-24.04-arm

@@ -16,7 +16,7 @@ def test_the_other_side_is_arm():
     ("majority", "strategy"), [("released", "DiskFirst"), ("this", "MemFirst")]
 )
 def test_cluster_with_a_snapshot_transfer(tmp_path, majority, strategy):
-    both.test_mixed_cluster(tmp_path, ARM, majority, strategy)
+    both.check_mixed_cluster(tmp_path, ARM, majority, strategy)
 
 
 @pytest.mark.parametrize(("strategy", "how"), [("DiskFirst", "closed"), ("MemFirst", "killed")])

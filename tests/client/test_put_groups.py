@@ -16,7 +16,6 @@ from dengine._system.clock import monotonic
 from dengine.client._deadline import Deadline
 from dengine.client._retry import DEADLINE_WINDOW_S, RETRY_WINDOW_S
 from tests.client.test_groups import FIRST_GROUPED, KEYS, Recording, busy_client
-from tests.released.versions import RELEASED, Mixed
 from tests.shared.processes import paused
 from tests.support.cluster import Cluster, eventually, request
 from tests.support.engines import run, until
@@ -403,11 +402,7 @@ def test_puts_are_applied_once_while_leaders_are_frozen_and_killed(tmp_path, mon
 
 @pytest.mark.long
 @needs_program("nginx")
-@pytest.mark.parametrize(
-    "old",
-    [(), *(pytest.param(ids, marks=pytest.mark.released("0.7")) for ids in [(1,), (1, 2, 3)])],
-)
-def test_old_nodes_or_a_proxy_that_forbids_the_route(tmp_path, monkeypatch, old):
+def test_proxy_that_forbids_the_route(tmp_path):
     async def main(*ports):
         async with Recording([f"127.0.0.1:{port}" for port in ports]) as client:
             await write_and_check(client, cluster, lambda _: None)
@@ -415,10 +410,10 @@ def test_old_nodes_or_a_proxy_that_forbids_the_route(tmp_path, monkeypatch, old)
 
     forbid = {"recursive_error_pages": "location = /puts { return 403; } recursive_error_pages"}
     with (
-        Mixed(tmp_path, dict.fromkeys(old, RELEASED["0.7"])) as cluster,
-        proxy_process("nginx", ports_of(cluster), tmp_path, {} if old else forbid) as (front, _),
+        Cluster(tmp_path) as cluster,
+        proxy_process("nginx", ports_of(cluster), tmp_path, forbid) as (front, _),
     ):
-        assert (run(main(front)) > 0) == (len(old) < 3)
+        assert run(main(front)) > 0
         run(main(*ports_of(cluster)[:3]))
 
 

@@ -177,6 +177,5 @@ def run_cell(root: Path, change: Change, deployment: str, snapshot: bool) -> Out
 
     with own_modules() as messages, pytest.MonkeyPatch.context() as patch:
         patch.setattr(sys, "path", [str(root), *sys.path])  # for the helper
-        for name in ("MIN_COPY_S", "COPY_S"):  # the second is that of release 0.8
-            patch.setattr(f"dengine._machines.agreement.{name}", 0, raising=False)
+        patch.setattr("dengine._machines.agreement.MIN_COPY_S", 0)
         return asyncio.run(main())

@@ -24,7 +24,7 @@ from typing import Any, Self
 
 from dengine import Client
 from tests.machines import journal
-from tests.released.versions import Mixed
+from tests.released.clusters import Journals
 from tests.support.cluster import Cluster, eventually, request
 from tests.support.results import print_result
 
@@ -38,21 +38,6 @@ FAULTS = {
     "kill all": 1,
     "stop": 1,
 }  # with their weights
-# Broken nodes rejoin after a second instead of a minute, and so disagree much more often.
-PROGRAM = (
-    Path(journal.__file__).read_text()
-    + """
-import dengine._machines.agreement
-dengine._machines.agreement.COPY_S = 1
-"""
-)
-
-
-def journals(root: Path, trees: dict[int, Path] | None = None) -> Mixed:
-    cluster = Mixed(root, trees, settings={"machines": {"journal": "journal:Journal"}})
-    for node in cluster.nodes.values():
-        (node.directory / "journal.py").write_text(PROGRAM)
-    return cluster
 
 
 class Callers:
@@ -168,7 +153,7 @@ def repair(cluster: Cluster, node: int) -> None:
 def campaign(root: Path, faults: int, seed: int) -> dict[str, Any]:
     rng = random.Random(seed)
     plan = [*FAULTS, *rng.choices([*FAULTS], [*FAULTS.values()], k=faults)][:faults]
-    with journals(root) as cluster:
+    with Journals(root) as cluster:
         with Callers(cluster) as callers:
             for fault in plan:
                 inject(cluster, fault, rng)

@@ -1,1 +1,1 @@
-"""Compatibility with the released versions: their data, their programs and mixed clusters."""
+"""The stored data of all releases, and the programs, upgrade and rollback of the previous one."""

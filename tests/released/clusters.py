@@ -19,7 +19,7 @@ WAIT_S = 60
 
 
 class Stored(versions.Mixed):
-    first: str  # the first release that can write it
+    first: str  # the first release whose archive has it
 
     def send(self, i: int, token: str, method: str, path: str, body: object = None) -> Answer:
         """Send a request with a token, or with that of the operator if it is empty."""
@@ -33,7 +33,7 @@ class Stored(versions.Mixed):
         )
 
     def backup(self) -> bytes:
-        """Do what `dengine backup` does, which in 0.2 fails with access control."""
+        """Take a snapshot and fetch it, as `dengine backup` does."""
         leader = self.wait_leader()
         for method in ("POST", "GET"):
             answer = self.send(leader, "", method, "/admin/snapshot")

@@ -6,7 +6,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 from dengine.client import Client
-from tests.support.cluster import Cluster
+from tests.support.cluster import Cluster, eventually
 
 
 class Load:
@@ -15,6 +15,7 @@ class Load:
     def __init__(self, cluster: Cluster, writers: int = 2) -> None:
         self.urls = [f"http://127.0.0.1:{node.http}" for node in cluster.nodes.values()]
         self.stopping = threading.Event()
+        self.counts = [0] * writers
         self.pool = ThreadPoolExecutor(writers)
         self.writers = [self.pool.submit(self.write, n) for n in range(writers)]
 
@@ -25,8 +26,14 @@ class Load:
             while not self.stopping.is_set():
                 client.put(f"{writer}/{n}", b"%d" % n)
                 assert client.get(f"{writer}/{n}") == b"%d" % n
-                n += 1
+                self.counts[writer] = n = n + 1
         return n
+
+    def wait_for_progress(self) -> None:
+        """Wait until each writer has begun and finished another write."""
+        for n, writer in enumerate(self.writers):
+            goal = self.counts[n] + 2
+            eventually("it writes", lambda: self.counts[n] >= goal or writer.done(), 30)  # noqa: B023
 
     def stop(self) -> None:
         """Stop the writers and check that the store holds exactly what they wrote."""

@@ -1,6 +1,6 @@
-"""Stores data with a released version, in those of its two archives that do not exist yet.
+"""Stores data with the previous release, in those of its two archives that do not exist yet.
 
-    python -m tests.released.make RELEASE
+    python -m tests.released.make
 
 data-RELEASE.tar.xz has stores and a cluster with plain keys, and `content.json` describes them.
 features-RELEASE.tar.xz has what the programs in stored/ and the clusters in clusters.py write, with
@@ -21,6 +21,7 @@ from typing import Any
 
 from tests.released import versions
 from tests.released.clusters import CLUSTERS
+from tests.released.versions import OLD, PREVIOUS, output
 from tests.shared.processes import has_exited, node_pid
 from tests.support.cluster import eventually, kv_path, request
 
@@ -32,7 +33,7 @@ ALONE = {
     "mem-killed": ("MemFirst", "killed"),
 }
 KEYS = 40
-# The programs in stored/, and the first release that runs each.
+# The programs in stored/, and the first release whose archive has the data of each.
 PROGRAMS = {
     "keys": "0.1",
     **dict.fromkeys(("locks", "ledger"), "0.2"),
@@ -57,12 +58,6 @@ def unpacked(release: str, where: Path, *names: str) -> Path:
         if not missing:
             return where
     raise FileNotFoundError(f"the archives of {release} lack {min(missing)}")
-
-
-def output(tree: Path, *words: str | Path) -> str:
-    done = versions.run(tree, *words)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
 
 
 def run_program(tree: Path, name: str, what: str, directory: Path, release: str) -> Any:
@@ -107,61 +102,57 @@ def fill_cluster(cluster: versions.Mixed) -> dict[str, object]:
     return {"results": results}
 
 
-def write_data(release: str, where: Path) -> None:
-    released, level = versions.RELEASED[release], versions.LEVELS[release]
-    content = {name: fill(released, where / name, *how) for name, how in ALONE.items()}
-    with versions.Mixed(where / "run", dict.fromkeys((1, 2, 3), released)) as cluster:
+def write_data(where: Path) -> None:
+    content = {name: fill(OLD, where / name, *how) for name, how in ALONE.items()}
+    with versions.Mixed(where / "run", dict.fromkeys((1, 2, 3), OLD)) as cluster:
         content["cluster"] = fill_cluster(cluster)
     for node in cluster.nodes.values():
         node.data.rename(where / f"n{node.id}")
     (where / "content.json").write_text(json.dumps(content, indent=1))
-    output(released, CONTENT.with_stem("level3"), "fill", where / f"level{level}")
+    output(OLD, CONTENT.with_stem("level3"), "fill", where / f"level{versions.LEVELS[PREVIOUS]}")
 
 
-def write_features(release: str, where: Path) -> None:
-    tree = versions.RELEASED[release]
+def write_features(where: Path) -> None:
     content = {
-        name: run_program(tree, name, "write", where / name, release)
-        or run_program(tree, name, "read", where / name, release)
-        for name, first in PROGRAMS.items()
-        if release in versions.since(first)
+        name: run_program(OLD, name, "write", where / name, PREVIOUS)
+        or run_program(OLD, name, "read", where / name, PREVIOUS)
+        for name in PROGRAMS
     }
-    output(tree, "-m", "dengine", "backup", where / "keys", where / "keys.backup")
-    if release in versions.since("0.6"):
-        exported = output(tree, "-m", "dengine", "export", "--dir", where / "keys")
-        (where / "keys.jsonl").write_text(exported)
-    if "locks" in content:  # again, in a store that begins at cluster version 1, after a jump
-        backup = unpacked("0.1", where / "run", "keys.backup") / "keys.backup"
-        output(tree, "-m", "dengine", "restore", backup, where / "risen")
-        content["risen"] = run_program(tree, "locks", "write", where / "risen", release)
+    output(OLD, "-m", "dengine", "backup", where / "keys", where / "keys.backup")
+    (where / "keys.jsonl").write_text(
+        output(OLD, "-m", "dengine", "export", "--dir", where / "keys")
+    )
+    # `risen` is like `locks`, but begins at cluster version 1, after a jump of the revision.
+    backup = unpacked("0.1", where / "run", "keys.backup") / "keys.backup"
+    output(OLD, "-m", "dengine", "restore", backup, where / "risen")
+    content["risen"] = run_program(OLD, "locks", "write", where / "risen", PREVIOUS)
     for name, kind in CLUSTERS.items():
-        if release in versions.since(kind.first):
-            with kind(where / "run" / name, dict.fromkeys((1, 2, 3), tree)) as cluster:
-                content[name] = cluster.write()
-                cluster.kill(*cluster.nodes)  # the copies have no snapshot
-                for i, node in cluster.nodes.items():
-                    shutil.copytree(node.data, where / name / f"n{i}", ignore=without_sockets)
-                cluster.start(*cluster.nodes)
-                (where / f"{name}.backup").write_bytes(cluster.backup())
+        with kind(where / "run" / name, dict.fromkeys((1, 2, 3), OLD)) as cluster:
+            content[name] = cluster.write()
+            cluster.kill(*cluster.nodes)
+            for i, node in cluster.nodes.items():  # before the backup, which takes a snapshot
+                shutil.copytree(node.data, where / name / f"n{i}", ignore=sockets)
+            cluster.start(*cluster.nodes)
+            (where / f"{name}.backup").write_bytes(cluster.backup())
     content["python"] = sys.version_info[:2]
     (where / "features.json").write_text(json.dumps(content))
 
 
-def without_sockets(directory: str, names: list[str]) -> list[str]:
+def sockets(directory: str, names: list[str]) -> list[str]:
     return [name for name in names if Path(directory, name).is_socket()]
 
 
-def main(release: str) -> None:
-    versions.build(release)
+def main() -> None:
+    versions.build()
     for kind, write in (("data", write_data), ("features", write_features)):
-        if not archive(kind, release).exists():
+        if not archive(kind, PREVIOUS).exists():
             with tempfile.TemporaryDirectory() as scratch:
-                write(release, where := Path(scratch))
+                write(where := Path(scratch))
                 names = sorted(each.name for each in where.iterdir() if each.name != "run")
                 options = ["--owner=0", "--group=0", "--exclude=node.log"]
-                command = ["tar", "-cJf", archive(kind, release), *options, *names]
+                command = ["tar", "-cJf", archive(kind, PREVIOUS), *options, *names]
                 subprocess.run(command, cwd=where, check=True)
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main()

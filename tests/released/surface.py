@@ -3,7 +3,6 @@
 PYTHONPATH=TREE python surface.py > surface-VERSION.json
 """
 
-import importlib
 import inspect
 import json
 from collections.abc import Callable
@@ -12,40 +11,14 @@ import click
 import msgspec
 
 import dengine
-from dengine import client, config, errors
+from dengine import config, errors
 from dengine.cli import root
+from dengine.config import _schema as schema
 
-# Versions 0.1 and 0.2 have the schema at the top level.
-schema = importlib.import_module(
-    "dengine.config._schema" if hasattr(config, "__path__") else "dengine.schema"
-)
-
+# Besides the exported functions, and the methods of the exported classes.
 CALLABLES = {
-    "dengine.open": dengine.open,
     "Engine": dengine.Engine,
-    "Engine.open": dengine.Engine.open,
-    **{
-        f"Engine.{name}": getattr(dengine.Engine, name)
-        for name in (
-            "wait_leader",
-            "transfer",
-            "members",
-            "change_members",
-            "leadership",
-            "status",
-            "start",
-            "close",
-        )
-    },
-    **{
-        f"Store.{name}": getattr(dengine.Store, name)
-        for name in ("keys", "values", "snapshot", "close")
-    },
-    "Client": client.Client,
-    **{
-        f"Client.{name}": getattr(client.Client, name)
-        for name in ("put", "get", "entry", "delete", "close")
-    },
+    "Client": dengine.Client,
     "config.load": config.load,
     "config.loads": config.loads,
     "config.single": config.single,
@@ -134,8 +107,7 @@ def surface() -> dict[str, object]:
         for name, kind in vars(errors).items()
         if isinstance(kind, type) and issubclass(kind, errors.Error)
     }
-    # The listings of 0.1 and 0.2 have only the functions of 0.1.
-    functions = CALLABLES | (public_callables() if hasattr(config, "__path__") else {})
+    functions = CALLABLES | public_callables()
     return {
         "names": sorted(dengine.__all__),
         "errors": kinds,

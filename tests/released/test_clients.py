@@ -1,13 +1,11 @@
 """Clients and proxy files of one version, with the nodes of another."""
 
-import asyncio
-
 import pytest
 
-import dengine
-from tests.released import versions
+from tests.released.versions import OLD, PREVIOUS, THIS, Mixed, output
 from tests.support.proxies import proxies, proxy
 
+pytestmark = pytest.mark.released(PREVIOUS)
 # Long enough for a client to look for the leader.
 CALLS = """
 import asyncio, sys, dengine
@@ -38,39 +36,23 @@ asyncio.run(main())
 
 
 def run(tree, *ports):
-    done = versions.run(tree, "-c", CALLS, ",".join(f"127.0.0.1:{port}" for port in ports))
-    assert done.returncode == 0, done.stderr
+    output(tree, "-c", CALLS, ",".join(f"127.0.0.1:{port}" for port in ports))
 
 
 @pytest.mark.parametrize("old_nodes", [(), (1, 3), (1, 2, 3)], ids=["new", "mixed", "old"])
-def test_client_with_the_nodes_of_another_version(tmp_path, old, old_nodes):
-    with versions.Mixed(tmp_path, dict.fromkeys(old_nodes, old)) as cluster:
+def test_client_with_the_nodes_of_another_version(tmp_path, old_nodes):
+    with Mixed(tmp_path, dict.fromkeys(old_nodes, OLD)) as cluster:
         leader = cluster.wait_leader()
         ports = [cluster.nodes[i].http for i in sorted(cluster.nodes, key=leader.__eq__)]
-        run(versions.THIS if old_nodes else old, *ports)
-
-
-def test_get_many_with_a_consistency_on_older_nodes(tmp_path, old):
-    async def read(consistency):
-        async with dengine.AsyncClient(address, timeout=20) as client:
-            return await client.get_many(["k", "missing"], consistency=consistency)
-
-    with versions.Mixed(tmp_path, dict.fromkeys((1, 2, 3), old)) as cluster:
-        address = f"127.0.0.1:{cluster.nodes[cluster.wait_leader() % 3 + 1].http}"
-        with dengine.Client(address, timeout=20) as client:
-            for consistency in ("linearizable", "lease", "eventual"):
-                client.put("k", consistency)
-                expected = [consistency.encode(), None]
-                assert client.get_many(["k", "missing"], consistency=consistency) == expected
-                assert asyncio.run(read(consistency)) == expected
+        run(THIS if old_nodes else OLD, *ports)
 
 
 @proxies
 @pytest.mark.parametrize("client", ["old", "new"])
-def test_old_proxy_file_with_new_nodes(tmp_path, old, name, client, monkeypatch):
-    monkeypatch.setattr("tests.support.proxies.ROOT", old)
-    with versions.Mixed(tmp_path) as cluster:
+def test_old_proxy_file_with_new_nodes(tmp_path, name, client, monkeypatch):
+    monkeypatch.setattr("tests.support.proxies.ROOT", OLD)
+    with Mixed(tmp_path) as cluster:
         nodes = cluster.nodes.values()
         ports = [*(node.http for node in nodes), *(node.health for node in nodes)]
         with proxy(name, ports, tmp_path) as front:
-            run(old if client == "old" else versions.THIS, front)
+            run(OLD if client == "old" else THIS, front)

@@ -1,15 +1,14 @@
-"""State machines in directories and clusters that 0.8 shares with this version."""
+"""State machines in directories and clusters that the previous release shares with this version."""
 
 import pytest
 
 from dengine import Client
 from tests.deployments.changes import ANN, CHANGES, FIELD, RECORDS
 from tests.deployments.nodes import install
-from tests.released.versions import RELEASED, THIS, Mixed, run
+from tests.released.versions import OLD, PREVIOUS, THIS, Mixed, run
 from tests.support.cluster import eventually, request
 
-pytestmark = pytest.mark.released("0.8")
-OLD = RELEASED["0.8"]
+pytestmark = pytest.mark.released(PREVIOUS)
 BOOK_AND_PRINT = """
 import asyncio, sys
 directory, kind, seat, snapshot = sys.argv[1:]
@@ -49,7 +48,7 @@ def test_each_version_loads_what_the_other_has_stored(tmp_path, record, kind, sn
 
 @pytest.mark.parametrize("is_deterministic", [True, False])
 def test_mixed_cluster_reports_only_a_real_divergence(tmp_path, is_deterministic):
-    """The second machine stays unused, so only this version marks it."""
+    """The second machine stays unused, which its saved state records."""
     release = CHANGES["add unused machine"].new
     if not is_deterministic:
         release = release.edited(

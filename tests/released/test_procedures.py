@@ -16,7 +16,7 @@ OLD = {"this version": (), "old leader": (1, 5), "new leader": (2, 3, 4)}
 
 @pytest.fixture(params=OLD)
 def site(request, tmp_path):
-    trees = dict.fromkeys(OLD[request.param], versions.RELEASED[versions.PREVIOUS])
+    trees = dict.fromkeys(OLD[request.param], versions.OLD)
     with Site(tmp_path, trees) as site:
         yield site
         site.verify()

@@ -1,6 +1,5 @@
-"""Processes of this version and of 0.4 or later share a store, whichever started the helper."""
+"""Processes of this version and the previous release share a store, whichever starts its helper."""
 
-import pickle
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -8,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
-import dengine
 from tests.released import versions
+from tests.released.versions import OLD, PREVIOUS, THIS
 from tests.shared.processes import kill, node_pid
 
+pytestmark = pytest.mark.released(PREVIOUS)
 # Runs all calls once for each line of its input.
 CALLS = """
 import asyncio, sys, dengine
@@ -60,12 +60,9 @@ def user(tree, path):
     assert process.returncode == 0
 
 
-@pytest.mark.parametrize("release", versions.releases(since=4))
 @pytest.mark.parametrize("order", [1, -1], ids=["old", "new"])
-def test_helper_changes_its_version(tmp_path, release, order):
-    trees = [versions.RELEASED[release], versions.THIS][::order]
-    with user(versions.RELEASED[release], tmp_path):  # at a cluster version that both can open
-        pass
+def test_helper_changes_its_version(tmp_path, order):
+    trees = [OLD, THIS][::order]
     with user(trees[0], tmp_path) as first, user(trees[1], tmp_path) as second:
         for starter, other in ((first, second), (second, first), (first, second)):
             starter()
@@ -74,71 +71,14 @@ def test_helper_changes_its_version(tmp_path, release, order):
         first()
 
 
-@pytest.mark.parametrize("release", versions.releases(since=4))
-def test_release_attaches_to_the_helper_of_a_new_store(tmp_path, release):
-    with user(versions.THIS, tmp_path) as new, user(versions.RELEASED[release], tmp_path) as old:
-        old()
-        new()
-
-
-@pytest.mark.parametrize("release", versions.releases(since=4))
-def test_get_many_with_a_consistency_on_an_older_helper(tmp_path, release):
-    with user(versions.RELEASED[release], tmp_path), dengine.connect(tmp_path) as db:
-        for consistency in ("linearizable", "lease", "eventual"):
-            assert db.get_many(["k/0001", "missing"], consistency=consistency) == [b"1", None]
-
-
-@pytest.mark.parametrize("release", versions.releases(since=5))
-def test_running_process_restarts_its_helper_after_an_upgrade(tmp_path, release):
+def test_running_process_restarts_its_helper_after_an_upgrade(tmp_path):
     """The process keeps the modules of its release, and finds this version's on disk."""
     installed, data = tmp_path / "site-packages", tmp_path / "data"
-    installed.symlink_to(versions.RELEASED[release])
+    installed.symlink_to(OLD)
     with user(installed, data) as run_calls:
         run_calls()
         installed.unlink()
-        installed.symlink_to(versions.THIS)
+        installed.symlink_to(THIS)
         kill(node_pid(data))
         run_calls()
-        assert f"{versions.THIS}/dengine/" in Path(f"/proc/{node_pid(data)}/maps").read_text()
-
-
-PICKLE_STORES = """
-import pickle, sys, dengine
-with dengine.connect(sys.argv[1]) as db:
-    view, cache = db.typed("n/", int), dengine.Cache(db)
-    view["a"] = 1
-    cache.set("b", 2)
-    print(pickle.dumps((db, view, cache)).hex())
-"""
-
-
-@pytest.mark.parametrize("release", versions.releases(since=5))
-def test_stores_and_views_of_a_release_are_unpickled(tmp_path, release):
-    done = versions.run(versions.RELEASED[release], "-c", PICKLE_STORES, tmp_path)
-    assert done.returncode == 0, done.stderr
-    db, view, cache = pickle.loads(bytes.fromhex(done.stdout))
-    with db:
-        assert (db["n/a"], view["a"], cache.get("b")) == (b"1", 1, 2)
-
-
-PICKLE_ITERATORS = """
-import pickle, sys, dengine
-with dengine.connect(sys.argv[1]) as db:
-    view = db.typed("n/", int)
-    view.update(a=1, b=2, c=3)
-    iterators = view.keys(limit=3), view.items(limit=3)
-    for each in iterators:
-        next(each)
-    print(pickle.dumps(iterators).hex())
-"""
-
-
-@pytest.mark.parametrize("release", versions.releases(since=5))
-def test_half_read_iterators_of_a_release_are_unpickled(tmp_path, release):
-    done = versions.run(versions.RELEASED[release], "-c", PICKLE_ITERATORS, tmp_path)
-    assert done.returncode == 0, done.stderr
-    with dengine.connect(tmp_path):
-        keys, items = pickle.loads(bytes.fromhex(done.stdout))
-        assert "a" in keys  # reads the range again
-        assert ("a", 1) in items
-        assert (list(keys), list(items)) == (["b", "c"], [("b", 2), ("c", 3)])
+        assert f"{THIS}/dengine/" in Path(f"/proc/{node_pid(data)}/maps").read_text()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import sys
 from pathlib import Path
@@ -9,15 +10,80 @@ from typing import Any
 
 import pytest
 
+import dengine
 from tests.released.clusters import CLUSTERS
-from tests.released.make import PROGRAMS, output, run_program, unpacked
-from tests.released.versions import THIS, since
+from tests.released.make import ALONE, CONTENT, PROGRAMS, fill, run_program, unpacked
+from tests.released.test_released import agree, check_contents, summary_of
+from tests.released.versions import LEVELS, PREVIOUS, THIS, Mixed, output, since
 
 DIRECTORIES = PROGRAMS | {"risen": PROGRAMS["locks"]}
 # Results that later releases compute once more, as the changelog says.
 RECOMPUTED = {"0.3": ["point", "capturing"]}
 
 
+# ----------------------------------------------------------------------------- data-RELEASE.tar.xz
+@pytest.mark.parametrize(
+    ("release", "name"),
+    [
+        pytest.param(*each, marks=[pytest.mark.long] * (each != (PREVIOUS, "mem-killed")))
+        for each in itertools.product(LEVELS, ALONE)
+    ],
+)
+def test_directory_opens(release: str, tmp_path: Path, name: str) -> None:
+    content = json.loads((unpacked(release, tmp_path, name) / "content.json").read_text())[name]
+    directory = tmp_path / name
+    strategy = ALONE[name][0]
+    found, changed = summary_of(THIS, directory, strategy)
+    assert agree(found, content), found
+    assert changed == [760, 860, 912, 911]
+    after = fill(THIS, directory, strategy, "closed")  # it also accepts writes
+    assert summary_of(THIS, directory, strategy)[0] == after
+
+
+def test_directory_with_the_features_of_cluster_version_2_opens(tmp_path: Path) -> None:
+    with dengine.open(unpacked("0.2", tmp_path, "level2") / "level2") as store:
+        assert dict(store) == {
+            f"{prefix}/{key}".encode(): value
+            for prefix in ("snapshot", "log")
+            for key, value in (("ttl", b"v"), ("counter", b"42"), ("large", bytes(1 << 20)))
+        }
+
+
+@pytest.mark.parametrize("release", since("0.3"))
+def test_directory_with_the_features_of_cluster_version_3_opens(
+    tmp_path: Path, release: str
+) -> None:
+    name = f"level{LEVELS[release]}"
+    stop_clocks(unpacked(release, tmp_path, name))
+    output(THIS, CONTENT.with_stem("level3"), "check", tmp_path / name)
+
+
+@pytest.mark.long
+def test_directory_with_an_oversized_entry_opens(tmp_path: Path) -> None:
+    """Version 0.2 could never open it again."""
+    directory = unpacked("0.2", tmp_path, "poisoned") / "poisoned"
+    for _ in range(2):
+        with dengine.open(directory) as store:
+            assert (store["kept"], store["a"]) == (b"before", b"x" * 600_000)
+            store["later"] = "v"
+    output(THIS, "-m", "dengine", "check", directory)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", LEVELS)
+def test_cluster_starts_from_released_directories(release: str, tmp_path: Path) -> None:
+    kept = unpacked(release, tmp_path / "kept", "n1", "n2", "n3")
+    results = json.loads((kept / "content.json").read_text())["cluster"]["results"]
+    cluster = Mixed(tmp_path)
+    for i, node in cluster.nodes.items():
+        (kept / f"n{i}").rename(node.data)
+    with cluster:
+        for node in (1, 2, 3):
+            check_contents(cluster, node, results)
+        assert cluster.put(1, "new", "v").status == 200
+
+
+# ------------------------------------------------------------------------- features-RELEASE.tar.xz
 def features(release: str, where: Path, name: str) -> dict[str, Any]:
     """Extract one entry, and return what the release has acknowledged for each."""
     written: dict[str, Any] = json.loads(

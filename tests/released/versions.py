@@ -1,11 +1,9 @@
-"""Builds the released versions, and runs programs and nodes with any version.
+"""Builds the previous release, and runs programs and nodes with it or with the current version.
 
-    python -m tests.released.versions [RELEASE...]   builds them once, in a few minutes each
+    python -m tests.released.versions   builds it once from the git history, in a few minutes
 
-A release is named by its version, such as 0.3, or as `previous`.
-
-The current version is this checkout, or the one at $DENGINE_TREE. Released versions are built from
-the git history. Without it, only their archived directories (data-*.tar.xz) can be tested.
+The current version is this checkout, or the one at $DENGINE_TREE. Of the earlier releases, only the
+stored data is tested; see make.py.
 """
 
 from __future__ import annotations
@@ -17,67 +15,46 @@ import sys
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.support.cluster import ROOT, Cluster
 
-COMMITS = {
-    "0.1": "e12d8fd",
-    "0.2": "72aac04",
-    "0.3": "5ba338b",
-    "0.4": "5fe701d",
-    "0.5": "2413fc08",
-    "0.6": "59b4d6d2",
-    "0.7": "9ddd4f29",
-    "0.8": "3980e969",
-    "0.9": "4444f83c",
-}
-PREVIOUS = [*COMMITS][-1]
 # The highest cluster version of each release, and of the current version.
 LEVELS = {"0.1": 1, "0.2": 2, "0.3": 3, "0.4": 4, "0.5": 4, "0.6": 5, "0.7": 5, "0.8": 5, "0.9": 5}
 LEVEL = 5
-RELEASED = {release: ROOT / "build" / "released" / release for release in LEVELS}
+PREVIOUS, COMMIT = "0.9", "4444f83c"
+RELEASED = {PREVIOUS: ROOT / "build" / "released" / PREVIOUS}
+OLD = RELEASED[PREVIOUS]
 THIS = Path(os.environ.get("DENGINE_TREE", ROOT)).resolve()
 ARM = ROOT / "build" / "arm" / "root"  # has the current version for aarch64, after `make arm`
 CCACHE = "/usr/lib/ccache"  # Debian's ccache compiler wrappers
 WAIT_S = 120.0
 
 
-def is_built(release: str) -> bool:
-    return (RELEASED[release] / "built").exists()
-
-
 def since(first: str) -> list[str]:
+    """Return a release and all later ones."""
     return [*LEVELS][[*LEVELS].index(first) :]
 
 
-def releases(since: int = 1, until: int = LEVEL) -> list[Any]:
-    """Return a test parameter for each release with such a cluster version."""
-    return [
-        pytest.param(release, marks=pytest.mark.released(release))
-        for release, level in LEVELS.items()
-        if since <= level <= until
-    ]
+def is_built() -> bool:
+    return (OLD / "built").exists()
 
 
-def build(release: str) -> None:
-    """Compile a released version with its default build settings."""
-    tree = RELEASED[release]
-    if is_built(release):
+def build() -> None:
+    """Compile the previous release with its default build settings."""
+    if is_built():
         return
-    shutil.rmtree(tree, ignore_errors=True)
-    tree.mkdir(parents=True)
+    shutil.rmtree(OLD, ignore_errors=True)
+    OLD.mkdir(parents=True)
     packed = subprocess.run(
-        ["git", "archive", COMMITS[release]], cwd=ROOT, stdout=subprocess.PIPE, check=False
+        ["git", "archive", COMMIT], cwd=ROOT, stdout=subprocess.PIPE, check=False
     )
     if packed.returncode:
         sys.exit(
-            f"release {release} is not in this checkout's history; run `git fetch --unshallow`, "
+            f"release {PREVIOUS} is not in this checkout's history; run `git fetch --unshallow`, "
             "or skip this step"
         )
     subprocess.run(
         ["tar", "-x", "--exclude=tests", "--exclude=benchmarks"],
-        cwd=tree,
+        cwd=OLD,
         input=packed.stdout,
         check=True,
     )
@@ -85,11 +62,11 @@ def build(release: str) -> None:
     env["PATH"] = f"{CCACHE}:{env['PATH']}"
     subprocess.run(
         [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"],
-        cwd=tree,
+        cwd=OLD,
         env=env,
         check=True,
     )
-    (tree / "built").touch()
+    (OLD / "built").touch()
 
 
 def environment(tree: Path) -> dict[str, str]:
@@ -115,6 +92,13 @@ def run(tree: Path, *words: str | Path) -> subprocess.CompletedProcess[str]:
     )
 
 
+def output(tree: Path, *words: str | Path) -> str:
+    """Like `run`, but require success, and return what was printed."""
+    done = run(tree, *words)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
 class Mixed(Cluster):
     """A cluster whose nodes run the versions in `trees`, by default the current one."""
 
@@ -136,8 +120,4 @@ class Mixed(Cluster):
 
 
 if __name__ == "__main__":
-    names = [PREVIOUS if name == "previous" else name for name in sys.argv[1:]]
-    if unknown := set(names) - set(COMMITS):
-        sys.exit(f"unknown release {min(unknown)}; choose from {', '.join(COMMITS)} and previous")
-    for name in names or COMMITS:
-        build(name)
+    build()

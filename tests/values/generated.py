@@ -4,7 +4,7 @@
     python tests/values/generated.py COUNT --write DIRECTORY prints what happens to each value
     python tests/values/generated.py COUNT --read DIRECTORY  prints which are read as written
 
-It uses the dengine on PYTHONPATH, which may be an earlier release. A case is a module, which is
+It uses the dengine on PYTHONPATH, which may be the previous release. A case is a module, which is
 printed if it fails. Each type brings its own comparison, with the conversions that docs/values.md
 allows for it, so nothing here depends on how dengine compares values.
 """
@@ -26,13 +26,8 @@ from typing import Any
 from uuid import UUID
 
 import dengine
-
-try:
-    from dengine._machines.command_results import run_query
-    from dengine._values.codecs import checked_codec
-except ModuleNotFoundError:  # tests/released also runs this program with 0.5 and 0.6
-    from dengine._machines.results import run_query
-    from dengine._model.codecs import checked_codec
+from dengine._machines.command_results import run_query
+from dengine._values.codecs import checked_codec
 
 PRELUDE = """
 import dataclasses, enum, re, attrs, msgspec, numpy, pydantic, sqlmodel

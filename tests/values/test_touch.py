@@ -1,4 +1,4 @@
-"""`touch` and the cluster version, recovery, limits and permissions."""
+"""`touch` and replay, recovery, limits and permissions."""
 
 import json
 
@@ -6,22 +6,15 @@ import pytest
 
 import dengine
 from dengine import errors
-from dengine._core.node.status import cluster_version
-from tests.released.test_released import unpacked
 from tests.security.harness import create_token, run_node
 from tests.support.cluster import request
 
 
-@pytest.mark.long
-def test_touch_raises_the_cluster_version_and_is_replayed(tmp_path):
-    directory = unpacked("0.2", tmp_path, "level2") / "level2"
-    with dengine.open(directory) as store:
+def test_touch_is_replayed(tmp_path):
+    with dengine.open(tmp_path) as store:
         store.put("k", "v", ttl=100)
-        dengine.Cache(store).set("k", store.get_many(["k"]))
-        assert cluster_version(store._driver) == 2
         assert store.touch("k", 5000)
-        assert cluster_version(store._driver) == 3
-    with dengine.open(directory) as store:
+    with dengine.open(tmp_path) as store:
         assert (store["k"], store.item("k").remaining > 4000) == (b"v", True)
 
 
