@@ -54,7 +54,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help install runnable start-cluster start-node1 start-node2 start-node3 start-nginx test \
         test-long test-all test-portable test-lowest cross arm sim mutants chaos torture life spec \
         sanitize guard fuzz histories released lint bench bench-quick bench-peers wheel pure-wheel \
-        wheels image guest docs generate site release clean bench-baseline bench-compare test-python \
+        wheels guest docs generate site release clean bench-baseline bench-compare test-python \
         soak help-all measurable start-shop threads lint-python lint-cython lint-types
 
 # A target's `##` comment is its help text, and `##@` starts a group.
@@ -279,9 +279,6 @@ wheels: $(BUILT) $(INSTALLED) ## build the sdist, the pure wheel and a wheel per
 	rm -rf dist
 	$(RUN) -m build --no-isolation --sdist
 	$(RUN) -m tools.wheels $(PYTHONS)
-
-image: ## test only the Dockerfile and the Compose files, under QEMU, as root: PACKAGE=
-	$(MAKE) guest ONLY=docker
 
 GUEST_WHEEL = $(or $(PACKAGE),dist/dengine-*-cp311-*_x86_64.whl)
 guest: $(if $(PACKAGE),$(INSTALLED),wheel) ## run the deployment files under QEMU, as root: ONLY=systemd|docker|kubernetes PACKAGE=
