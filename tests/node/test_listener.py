@@ -41,9 +41,10 @@ async def listening(identity=None):
         yield listener, port.getsockname(), served
     finally:
         listener.close()
+        await asyncio.sleep(0)  # for the last `connection_made`; an open transport hangs uvloop
+        await until("its handshakes end", lambda: not listener.sockets)
         for each in served:
             each.abort()
-        await until("its handshakes end", lambda: not listener.sockets)
 
 
 def test_many_plaintext_connections_are_accepted_in_each_iteration():
