@@ -7,6 +7,7 @@ import http.client
 import json
 import random
 import socket
+import sys
 import time
 from base64 import b64decode
 from collections.abc import AsyncIterator, Awaitable
@@ -341,25 +342,33 @@ def test_put_and_delete_of_the_same_key_are_rejected() -> None:
 
 
 # ----------------------------------------------------------------------------------------- locks
-async def handover_seconds(engine: Engine, waiters: int) -> float:
-    """Pass the lock through all waiters; return the least CPU time of the first handovers."""
+async def handover_steps(engine: Engine, waiters: int) -> int:
+    """Pass the lock through all waiters; return the fewest lines of Python in an early handover."""
+
+    def trace(*_: object) -> Any:
+        steps[-1] += 1
+        return trace
+
     locks = locks_of(engine)
     ids = await asyncio.gather(*(leases.grant(engine, 600_000) for _ in range(waiters)))
     tasks = [
         asyncio.create_task(locks.lock(SimpleNamespace(name=b"n", lease=id), UNRESTRICTED))
         for id in ids
     ]
-    held, times = await tasks[0], []
+    held, steps = await tasks[0], []
     await until("all have joined", lambda: len(locks.queues[b"n/"].waiters) == waiters - 1)
     for position, task in enumerate(tasks[1:], 1):
         assert not task.done(), position
-        began = time.thread_time()
-        await locks.unlock(SimpleNamespace(**held))
-        held = await task
-        times.append(time.thread_time() - began)
+        steps.append(0)
+        sys.settrace(trace)
+        try:
+            await locks.unlock(SimpleNamespace(**held))
+            held = await task
+        finally:
+            sys.settrace(None)
     await locks.unlock(SimpleNamespace(**held))
     assert not locks.queues
-    return min(times[:9])
+    return min(steps[:9])
 
 
 @pytest.mark.long
@@ -367,10 +376,7 @@ def test_lock_handover_cost_is_independent_of_the_queue_length(tmp_path: Path) -
     async def main() -> None:
         async with Engine.open(config.single(tmp_path, strategy="MemFirst")) as engine:
             await engine.wait_leader(timeout=WITHIN_S)
-            few = await handover_seconds(engine, 10)
-            many = await handover_seconds(engine, 5000)
-            print(f"a hand-over: {few * 1e6:.0f} us with 10, {many * 1e6:.0f} us with 5,000")
-            assert many < 4 * few
+            assert await handover_steps(engine, 2000) < 2 * await handover_steps(engine, 10)
 
     run(main())
 
