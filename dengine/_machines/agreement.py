@@ -13,17 +13,9 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from dengine._core.calls.machines import build_command, voters
-from dengine._core.node.status import cluster_version
 from dengine._machines.base import ENCODER
 from dengine._machines.runner import Runner
-from dengine._machines.verdicts import (
-    OUTCOMES_VERSION,
-    PIECE,
-    PIECE_BYTES,
-    REQUEST,
-    VOTES_VERSION,
-    Ballot,
-)
+from dengine._machines.verdicts import PIECE, PIECE_BYTES, REQUEST
 from dengine.errors import Error, NoSpaceError
 
 if TYPE_CHECKING:
@@ -95,12 +87,9 @@ class Agreement:
         if runner.stuck:
             self.request_state()
 
-        if runner.settled < runner.number and self.sent != view:
-            record = None
-            if cluster_version(self.driver) < OUTCOMES_VERSION:
-                record = self.vote(is_current, awaited, overdue)
-            elif is_current and self.is_record_due(awaited or overdue):
-                record = runner.outcomes(lambda number: overdue or is_own(number))
+        is_due = is_current and runner.settled < runner.number and self.sent != view
+        if is_due and self.is_record_due(awaited or overdue):
+            record = runner.outcomes(lambda number: overdue or is_own(number))
             if record is not None:
                 self.sent = view
                 append = self.append if self.full else self.append_quietly
@@ -129,31 +118,10 @@ class Agreement:
         older = downgrade.older_nodes
         return is_needed_here or (bool(older) and not older.isdisjoint(self.runner.peers()))
 
-    def vote(self, is_current: bool, awaited: bool, overdue: bool) -> bytes | None:
-        """Return this node's vote if one is due. Votes stand in for outcomes in older clusters."""
-        runner = self.runner
-        ballot = runner.verdicts.ballots.get(runner.verdicts.confirmed + 1)
-        if is_current:
-            must_vote = awaited or overdue or ballot is not None or bool(runner.undecided)
-        else:
-            must_vote = ballot is not None and runner.stuck != 0
-        if not must_vote:
-            return None
-        return runner.vote(self.node, self.quorum(ballot if overdue else None))
-
     def recorded(self, future: asyncio.Future[int]) -> None:
         self.full = isinstance(future.exception(), NoSpaceError)
         if future.exception():  # send it again at the next tick
             self.waited_s = max(self.waited_s, SILENT_S)
-
-    def quorum(self, overdue: Ballot | None) -> list[int]:
-        """Return the connected voters, or those of an overdue ballot, but at least a majority."""
-        is_connected = voters(self.driver)
-        all_voters = {*is_connected}
-        connected = {node for node in all_voters if is_connected[node]}
-        nodes = {self.node, *(overdue.voters if overdue else connected)}
-        is_majority = 2 * len(nodes & all_voters) > len(all_voters)
-        return sorted(nodes if is_majority else nodes | all_voters)
 
     def must_wait(self) -> bool:
         """Return whether the runner is stuck too soon after a copy, and has the memory to wait."""
@@ -166,8 +134,7 @@ class Agreement:
     def request_state(self) -> None:
         """Ask for another node's state when that is due. Raise FormatError if none has one."""
         runner = self.runner
-        are_all_stuck = {*runner.peers()} <= {*runner.verdicts.requests}
-        if cluster_version(self.driver) < VOTES_VERSION or are_all_stuck:
+        if {*runner.peers()} <= {*runner.verdicts.requests}:
             raise runner.replay_error()
         now = time.monotonic()
         is_due = self.requested_for != runner.stuck or now > self.requested_at + STUCK_S

@@ -171,8 +171,7 @@ class AsyncRunner:
                     return
                 await self.agreement.send(ANNOUNCE, (self.node, self.versions.announcement()))
             except Error as error:
-                may_pass = isinstance(error, (UnavailableError, NoSpaceError))
-                if not may_pass and error.outcome != "NOT_UPGRADED":
+                if not isinstance(error, (UnavailableError, NoSpaceError)):
                     return  # the engine is closed
                 await asyncio.sleep(ANNOUNCE_RETRY_S)
 

@@ -39,7 +39,7 @@ from dengine._machines.state import (
     ignore,
     label,
 )
-from dengine._machines.verdicts import CONFIRM, OUTCOMES, VOTE, StateAfter, Verdicts
+from dengine._machines.verdicts import OUTCOMES, StateAfter, Verdicts
 from dengine._model.interrupts import pass_interrupt
 from dengine._system import fork
 from dengine.errors import Error, FormatError, Refused, RequestError
@@ -363,21 +363,6 @@ class Runner(MachineSet):
                 break
         args = ENCODER.encode((self.settled + 1, last, *by_kind(self.undecided, last)))
         return build_command(OUTCOMES, args, settled=0) if last > self.settled else None
-
-    def vote(self, node: int, needed: list[int]) -> bytes:
-        """Like `outcomes`, at cluster version 3. A failure counts once all of `needed` vote."""
-        raised = self.undecided
-        done = next(iter(self.undecided), self.number + 1) - 1
-        last = min(self.last_run, done + MAX_OUTCOMES)
-        if self.stuck:  # it will confirm nothing, so let the others decide
-            raised = {
-                number: each.refused
-                for number, each in self.verdicts.ballots.items()
-                if number > self.verdicts.confirmed
-            }
-            last = self.verdicts.confirmed + MAX_OUTCOMES
-        args = ENCODER.encode((node, *by_kind(raised, last), needed)) if raised else b""
-        return build_command(VOTE if raised else CONFIRM, args, settled=done)
 
     def mismatch(self) -> str:
         """Describe why the runner is stuck."""

@@ -15,11 +15,9 @@ from dengine._core.calls.machines import (
     propose_sync,
     stop_node,
 )
-from dengine._core.node.status import cluster_version
 from dengine._machines.base import Machine
 from dengine._machines.command_results import Outcome, outcome_unknown, run_query
 from dengine._machines.runner import Runner
-from dengine._machines.verdicts import OUTCOMES_VERSION
 from dengine._machines.versions import key_of
 from dengine._model.arguments import check_consistency
 from dengine._model.interrupts import pass_interrupt
@@ -92,10 +90,7 @@ class ThreadRunner:
                 if runner.stuck:
                     stop_node(self.driver, error := runner.replay_error())
                     raise error
-                if cluster_version(self.driver) >= OUTCOMES_VERSION:
-                    record = runner.outcomes()
-                else:
-                    record = runner.vote(node=0, needed=[0])  # its own vote decides
+                record = runner.outcomes()
                 assert record is not None
                 try:
                     recorded = propose_sync(store, record)

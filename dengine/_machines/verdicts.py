@@ -7,9 +7,9 @@ Nodes run commands at once, but report an outcome only when the log has recorded
 - A node whose program cannot reproduce a recorded success sends REQUEST, and another node responds
   with its state, split into PIECE commands.
 
-Cluster version 3 lacks OUTCOMES. There, the number in any command's header confirms all commands up
-to it that have not failed. Since that is unconditional, a failure needs a VOTE from each node that
-might confirm the command. Earlier versions record nothing.
+Logs of cluster version 3 lack OUTCOMES. There, the number in any command's header confirms all
+commands up to it that have not failed. Since that is unconditional, a failure needs a VOTE from
+each node that might confirm the command. Logs of earlier versions record nothing.
 
 A verdict depends only on the log after its command, so it is the same from any saved state.
 """
@@ -22,13 +22,11 @@ from typing import NamedTuple
 from dengine._machines.base import DECODER
 
 OUTCOMES = b"@outcomes"  # first command, last command, refused commands, failed commands
-VOTE = b"@vote"  # node, refused commands, failed commands, nodes that must vote
-CONFIRM = b"@confirm"  # no arguments; it only carries the number in its header
+VOTE = b"@vote"  # replay only: node, refused commands, failed commands, nodes that must vote
+CONFIRM = b"@confirm"  # replay only: it carries just the number in its header
 REQUEST = b"@request"  # node, the command that it cannot run
 PIECE = b"@piece"  # node, last command in the state, last one read, offset, size, data
 PIECE_BYTES = 512 << 10
-VOTES_VERSION = 3  # the first cluster version with VOTE, CONFIRM, REQUEST and PIECE
-OUTCOMES_VERSION = 4  # and the first with OUTCOMES
 
 
 class Failure(NamedTuple):
