@@ -367,14 +367,3 @@ def test_tests_do_not_sleep() -> None:
                 found[getattr(node, "name", name_of(path))] = name_of(path)
     assert not {name: file for name, file in found.items() if name not in MAY_SLEEP}
     assert not MAY_SLEEP.keys() - found, "these exemptions are no longer needed"
-
-
-def test_python_names_cluster_versions_as_the_core_does() -> None:
-    definition = re.compile(r"^ *(\w+_VERSION) = (\d+)", re.MULTILINE)
-    bare = re.compile(r"(?:level|version|version\([\w.]*\)) *(?:[<>]=?|[=!]=) *[2-9]\b")
-    of_core = dict(definition.findall((CORE / "store" / "versions.pxd").read_text()))
-    for path in (ROOT / "dengine").rglob("*.py"):
-        text = path.read_text()
-        assert not bare.findall(text), f"{name_of(path)}: name the version by its feature"
-        for name, number in definition.findall(text):
-            assert of_core.get(name, number) == number, f"{name_of(path)}: {name}"

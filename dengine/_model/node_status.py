@@ -14,13 +14,6 @@ class Histogram(TypedDict):
     sum_s: float
 
 
-class VersionBlocker(TypedDict):
-    """A member that keeps the cluster version from rising."""
-
-    id: int
-    why: str
-
-
 class CoreStatus(TypedDict):
     """What the core reports. The fields are documented in docs/reference/routes.md."""
 
@@ -51,7 +44,7 @@ class CoreStatus(TypedDict):
     formed: bool
     diverged: bool
     level: int
-    level_kept_by: list[VersionBlocker]
+    level_kept_by: list[object]  # always empty
     lease_ms: int
     starts: dict[int, int]
     incarnations: dict[int, str]

@@ -265,10 +265,8 @@ OUTCOMES: dict[str, OutcomeSpec] = {
     "NOT_UPGRADED": OutcomeSpec(
         501,
         "not_upgraded",
-        "this operation needs support from every node, but some run an older version of dengine or"
-        " are not connected",
-        "`dengine status` lists them; upgrade or start them, or remove them with `dengine member"
-        " remove`, then retry",
+        "the leader runs an earlier release at an old cluster version",
+        "run `dengine upgrade` against the leader, then retry",
         status="NOT_UPGRADED",
     ),
     "TOO_MANY_CONNECTIONS": OutcomeSpec(

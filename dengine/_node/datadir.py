@@ -32,12 +32,9 @@ from msgspec import Struct, field
 
 from dengine._core.base.digest import hashed
 from dengine._core.base.kernel import free_bytes
-from dengine._core.calls import tokens
-from dengine._core.calls.machines import get_machine_log, has_locks
 from dengine._core.inspect.reader import PAGE, slot
-from dengine._core.node import control, downtime, restore, status
+from dengine._core.node import control, restore, status
 from dengine._core.node.open import last_intact_index, open_driver
-from dengine._core.node.status import HIGHEST_VERSION, cluster_version
 from dengine._core.snapshot.file import SnapshotWriter, snapshot_name
 from dengine._model.names import SOCKET_FILE
 from dengine._node.downtime import Downtime, read_offsets, write_offsets
@@ -75,11 +72,6 @@ MMAP = ("Never", "Auto", "Always")  # in the order of the core's MapMode
 # The desired limit on open files, mostly for client connections. macOS may refuse more than 10,240.
 MAX_FILES = 10240 if PORTABLE else 1 << 16
 SOCKET_BACKLOG = 4096
-# The cluster versions that introduced these features, as in _core/store/versions.pxd.
-PROTECTED_LOCKS_VERSION = 3
-SETTLED_COMMANDS_VERSION = 3
-LEASE_SCOPE_VERSION = 4
-WALL_OFFSET_VERSION = 4
 # The files that a new store overwrites, and how they begin if they are its own.
 OVERWRITTEN = {
     "lock": PID,
@@ -125,7 +117,6 @@ class Setup(Struct, kw_only=True):
     idempotency_retention_ms: int
     idempotency_bytes: int = Limits().idempotency_bytes
     mmap: int = MMAP.index(Log().mmap)  # an index into MMAP
-    first_version: int = HIGHEST_VERSION  # version of a new cluster, if all members support it
     history_bytes: int = 0  # 0 disables the history, and therefore watches
     memory_bytes: int = 0  # the setting limits.memory_bytes
     count_downtime: bool | None = None
@@ -592,24 +583,3 @@ class SnapshotRequest:
 def all_closed() -> bool:
     """Return whether this process has closed every directory that it opened."""
     return all(directory.is_closed for directory in registered(Directory))
-
-
-def upgrade_warning(driver: Driver) -> str:
-    """Return a warning if a feature in use lacks a fix at this cluster version, else ""."""
-    version = cluster_version(driver)
-    may_replay = version < SETTLED_COMMANDS_VERSION and get_machine_log(driver).count
-    if may_replay or (version < PROTECTED_LOCKS_VERSION and has_locks(driver)):
-        problem = (
-            "ordinary writes can break a lock and a failed command of a state machine can "
-            "be replayed as a success"
-        )
-    elif version < LEASE_SCOPE_VERSION and tokens.records(driver):
-        problem = "a token with a prefix can end a lease while another key is being attached to it"
-    elif version < WALL_OFFSET_VERSION and downtime.clock_ms(driver) is not None:
-        problem = "backups do not record count_downtime"
-    else:
-        return ""
-    return (
-        f"the data is at cluster version {version}, where {problem}; run `dengine "
-        "upgrade` once every node runs this release"
-    )

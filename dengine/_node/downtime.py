@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from dengine._core.base.digest import hashed
 from dengine._core.node import downtime
-from dengine._core.node.status import cluster_version
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.names import CLOCK_FILE
 from dengine._system.backend import PORTABLE, fsync
@@ -28,7 +27,6 @@ if TYPE_CHECKING:
 log = logging.getLogger("dengine.storage")
 
 STEP_MS = 20  # a smaller change of an offset may be a delay between reading two clocks
-BOOT_VERSION = 4  # below this cluster version the file has only the wall clock, for release 0.3
 CONTENT = re.compile(rb"(-?\d{1,15}) \1(?: (\w+) (-?\d{1,15}) \3)?\n")  # twice, to reveal damage
 OWN = rb"[-\d \n]+([0-9a-f]{16}[-\d \n]*)?\Z"  # tells a damaged file from another program's
 
@@ -37,8 +35,8 @@ class Offsets(NamedTuple):
     """How many ms the system's clocks are ahead of the replicated one."""
 
     wall_ms: int
-    boot: bytes = b""  # the boot in which `boot_ms` is valid
-    boot_ms: int = 0
+    boot: bytes  # the boot in which `boot_ms` is valid; empty if it is unknown
+    boot_ms: int
 
 
 class Downtime:
@@ -102,10 +100,8 @@ class Downtime:
             self._counts = False
             return
         wall_ms, boot_ms = downtime.system_clocks(driver)  # last, so a delay only prolongs TTLs
-        now = Offsets(wall_ms - now_ms)
+        now = Offsets(wall_ms - now_ms, self._boot, boot_ms - now_ms)
         saved = self._saved
-        if self._boot and (cluster_version(driver) >= BOOT_VERSION or downtime.is_new(driver)):
-            now = Offsets(now.wall_ms, self._boot, boot_ms - now_ms)
         downtime.set_wall_offset(driver, now.wall_ms)
         if saved is None or saved.boot != now.boot or abs(saved.wall_ms - now.wall_ms) > STEP_MS:
             self._saved = None

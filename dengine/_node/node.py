@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Protocol
 from dengine._core.node import change, control, status
 from dengine._core.node.peer import Peer
 from dengine._node import ports, resolver
-from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
+from dengine._node.datadir import Directory, SnapshotRequest, setup_of
 from dengine._node.diagnostics import Diagnostics, opening
 from dengine._node.join import identify
 from dengine._node.no_machines import run_without_machines
@@ -133,7 +133,6 @@ class Node:
         self.driver.core.memory.on_warning = self.driver.core.warnings.append
         self._machines = machines
         self._catch_up_until = math.inf  # in the time of the loop
-        self._warned_of_version = False
         self._empty_checks = 0
         self._configured = {m.id: m.address for m in config.cluster.initial_cluster}  # settings
         self.id = status.report(self.driver)["node_id"]
@@ -254,13 +253,6 @@ class Node:
             peer.keep_alive(ping_us, int(HANDSHAKE_S * 1e6))
         self.diagnostics.check(CHECK_S, status.disk_busy_us(self.driver) / 1e6, self.directory.path)
         self.diagnostics.check_availability(self.driver.core.unavailable)
-        if (
-            not self._warned_of_version
-            and self.is_ready()
-            and (warning := upgrade_warning(self.driver))
-        ):
-            self._warned_of_version = True
-            log.warning("%s", warning)
         if self._machines is not None and self._machines.needs_snapshot():
             control.request_snapshot(self.driver)
         self._warn_if_empty()

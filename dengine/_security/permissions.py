@@ -85,7 +85,7 @@ def authorize_txn(
 # Using a lease needs the permission on all its keys, which other callers can change at any time.
 async def restricted(engine: EngineBase, caller: Caller, command: bytes) -> bytes:
     """Return the command to submit for a caller, or raise AccessError; see `Caller.restrict`."""
-    if caller.must_catch_up(command):
+    if caller.denied_lease(command):
         await engine._pin(consistency="linearizable")
     if id := caller.denied_lease(command):
         raise forbidden_lease(caller, WRITE, id)

@@ -41,7 +41,7 @@ COMMANDS = {
     "member": ("member", "Manage cluster membership."),
     "run": ("run", "Run a command while holding leadership."),
     "lease": ("lease", "Manage leases."),
-    "upgrade": ("upgrade", "Finalize an upgrade by raising the cluster version."),
+    "upgrade": ("upgrade", "Confirm that the data is at the current cluster version."),
     "token": ("token", "Manage access tokens."),
     "certificates": ("certificates", "Issue TLS certificates signed by a private CA."),
     "export": ("exporting", "Write all keys, or those with PREFIX, as JSON lines."),

@@ -468,8 +468,7 @@ class Limits(Section, frozen=True, kw_only=True):
             "bytes",
             1,
             16 * MIB,
-            "Maximum value size on a server; an embedded node always accepts "
-            "16 MiB. Values above 1 MiB require cluster version (`level`) 3",
+            "Maximum value size on a server; an embedded node always accepts 16 MiB",
             default="1 MiB; 1.5 MiB with `etcd.port`",
         ),
     ] = 0
@@ -512,8 +511,7 @@ class Limits(Section, frozen=True, kw_only=True):
             160 * MIB,
             1 << 36,
             "Size of the table of idempotency results from which the leader refuses writes with a "
-            "new Idempotency-Key. Each takes 80 bytes for `http.idempotency_retention_ms`. Below "
-            "cluster version 5, the limit is 160 MiB",
+            "new Idempotency-Key. Each takes 80 bytes for `http.idempotency_retention_ms`",
         ),
     ] = 1024 * MIB
 

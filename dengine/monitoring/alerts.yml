@@ -186,14 +186,3 @@ groups:
             leader's"
           description: "Replace the node. It no longer acknowledges writes or votes."
           runbook: docs/troubleshooting.md#denginediverged
-
-      - alert: DengineLevelKept
-        expr: max by (job, node, why) (dengine_level_kept) == 1
-        for: 1h
-        labels: {severity: info}
-        annotations:
-          summary: "Node {{ $labels.node }} holds {{ $labels.job }} at an older cluster version: it
-            {{ $labels.why }}"
-          description: "Upgrade, start or remove the node to enable the features of the newer
-            release."
-          runbook: docs/troubleshooting.md#denginelevelkept

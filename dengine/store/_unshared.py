@@ -22,7 +22,7 @@ from dengine._core.node import control, status
 from dengine._local.ranges import Range
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import Bytes, Consistency, Item, Page, item_of, public
-from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
+from dengine._node.datadir import Directory, SnapshotRequest, setup_of
 from dengine._node.no_machines import run_without_machines
 from dengine._recipes.backend import MachineCalls, QueuePosition, WatchedKeys
 from dengine._recipes.interfaces import MachineProxy, Watch
@@ -62,7 +62,6 @@ class Store(LocalStore, BaseStore):
     _directory: Directory
     _closed = True  # also until it has opened
     _pid: int
-    _warned = False
     _waits_for_nodes = False  # so a lock's timeout need not limit its requests
     _ticker: Ticker | None  # the most recently started ticker
     _runner: ThreadRunner | None  # runs the state machines
@@ -79,8 +78,6 @@ class Store(LocalStore, BaseStore):
         driver = directory.open_driver(setup_of(settings, from_directory=True))
         runner = None
         try:
-            for note in driver.core.warnings:
-                log.warning("%s", note)
             if machines is not None:
                 from dengine._machines.sync_runner import ThreadRunner  # lazy: rarely needed
 
@@ -105,19 +102,16 @@ class Store(LocalStore, BaseStore):
                 runner.close()
             control.close(driver)
             raise
+        finally:
+            for note in driver.core.warnings:
+                log.warning("%s", note)
         self._renewer = Renewer()
         self._runner = runner
         register(self)
         self._closed = False
         _open.add(self)
-        self._warn_of_version()
         self._ensure_ticker()
         return self
-
-    def _warn_of_version(self) -> None:
-        if not self._warned and (note := upgrade_warning(self._driver)):
-            self._warned = True
-            log.warning("%s", note)
 
     def __init__(
         self,
@@ -169,7 +163,6 @@ class Store(LocalStore, BaseStore):
     def _lock_position(
         self, prefix: bytes, key: bytes, token: int, timeout: float
     ) -> QueuePosition:
-        self._warn_of_version()
         return QueuePosition(*leases.predecessor(self._driver, self._pin(), prefix, key, token))
 
     def _machine(self, name: str, kind: type[Machine] | None) -> MachineCalls:

@@ -13,7 +13,7 @@ ALLOWED_MS = 8000
 @pytest.fixture
 def c():
     """A cluster whose replicated time keeps running."""
-    cluster = Cluster(1, first_version=5)
+    cluster = Cluster(1)
     cluster.start()
     assert cluster.run_until(cluster.settled, 10 * SECOND)
     assert finish(cluster, cluster.grant(cluster.leader(), DAY_MS)) == Status.OK

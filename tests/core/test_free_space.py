@@ -115,7 +115,7 @@ def test_full_followers_reclaim_space(make, small):
 
 
 def test_large_value_without_space_causes_no_election(make):
-    c = make(3, first_version=3)
+    c = make(3)
     term = c.states()[0]["term"]
     for node in range(3):
         c.fill(node, 2 * MB)

@@ -12,7 +12,7 @@ from tests.sim.keys import fill
 MS = 1000
 OK, KEYS_FULL, UNKNOWN = Status.OK, Status.KEYS_FULL, Status.UNKNOWN
 ROOM, V4_ROOM = 5, 2**21
-SMALL = {"first_version": 5, "idempotency_bytes": ROOM * IDEMPOTENCY_RESULT_BYTES}
+SMALL = {"idempotency_bytes": ROOM * IDEMPOTENCY_RESULT_BYTES}
 
 
 def keyed(c, node, name, **options):
@@ -29,9 +29,8 @@ def writes_in_log(c):
     return sum(isinstance(payload, bytes) for _, payload in c.commands())
 
 
-@pytest.mark.parametrize("version", [4, 5])
-def test_new_keys_are_refused_on_every_node_without_a_log_entry(make, version):
-    c = make(**SMALL | {"first_version": version})
+def test_new_keys_are_refused_on_every_node_without_a_log_entry(make):
+    c = make(**SMALL)
     use_room(c)
     before = writes_in_log(c)
     for node in range(3):
@@ -41,7 +40,7 @@ def test_new_keys_are_refused_on_every_node_without_a_log_entry(make, version):
     assert writes_in_log(c) == before
     assert [state["idempotency_full"] for state in c.states()] == [True] * 3
     (warning,) = c.nodes[c.leader()].driver.core.warnings
-    assert ("dengine upgrade" if version == 4 else "limits.idempotency_bytes") in warning
+    assert "limits.idempotency_bytes" in warning
     for node in range(3):
         assert wait_for(c, c.put(node, b"k", b"%d" % node), keyed(c, node, b"old 0")) == [OK, OK]
     converge(c)
@@ -115,7 +114,7 @@ def test_refusal_of_a_resent_write_leaves_its_outcome_unknown(make):
 
 
 def test_nodes_with_a_lower_limit_apply_what_the_leader_admits(make):
-    c = make(first_version=5)
+    c = make()
     for node in followers(c):
         c.nodes[node].driver.requests.max_results = 1
     assert wait_for(c, *[keyed(c, i % 3, b"%d" % i) for i in range(3)]) == [OK] * 3
@@ -127,7 +126,7 @@ def test_nodes_with_a_lower_limit_apply_what_the_leader_admits(make):
 @pytest.mark.parametrize(("version", "status"), [(4, KEYS_FULL), (5, OK)])
 def test_only_version_5_goes_beyond_the_limit_of_older_releases(make, version, status):
     """The leader admits both writes at once, so the second is decided when it is applied."""
-    c = make(1, first_version=version)
+    c = make(1, version=version)
     fill(c.nodes[0].driver, V4_ROOM - 1)
     assert wait_for(c, keyed(c, 0, b"a"), keyed(c, 0, b"b")) == [OK, status]
     assert wait_for(c, keyed(c, 0, b"c")) == [status]

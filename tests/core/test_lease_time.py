@@ -154,20 +154,24 @@ def test_leases_are_included_in_snapshots(make, way):
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-@pytest.mark.parametrize("switch_lost", [False, True], ids=["switch kept", "switch lost"])
-def test_id_of_a_lost_lease_is_not_reused(stage, nodes, switch_lost):
+@pytest.mark.parametrize("old_runs", [0, 2], ids=["switch kept", "switch lost"])
+def test_id_of_a_lost_lease_is_not_reused(stage, nodes, old_runs):
     """Otherwise its holder could renew or revoke another client's lease."""
-    c = stage(nodes, strategy=1, interval_us=150 * MS)
-    given = [] if switch_lost else [grant(c, 0, 60_000).number]
-    for _ in range(3):
+    c = stage(nodes, strategy=1, interval_us=150 * MS, old=old_runs > 0)
+    given = []
+    for run in range(1, 5):
         c.run_for(SECOND)
+        if run <= old_runs:
+            assert c.cluster_version(c.leader()) == 1
+            c.switch(2)
+            assert c.run_until(lambda: c.cluster_version(c.leader()) == 2, SECOND)
         given.append(grant(c, c.leader(), 60_000).number)
         for node in range(nodes):
             c.kill(node, power=True)
+            c.nodes[node].old = run < old_runs
         c.start()
         assert c.run_until(c.settled, 9 * SECOND)
         assert given[-1] not in c.leases(c.leader())
-        assert c.cluster_version(c.leader()) == (1 if switch_lost else 2)
     assert len(set(given)) == len(given)
 
 

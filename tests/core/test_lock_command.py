@@ -16,7 +16,7 @@ def join(c, lease, name=b"job", node=0, ttl_ms=60_000, **options):
 
 
 def test_only_the_oldest_key_is_first(make):
-    c = make(first_version=5)
+    c = make()
     others = [join(c, 1, b"jo"), join(c, 2, b"job/a"), join(c, 3, b"job/lock"), join(c, 4, b"k")]
     holder, *waiters = join(c, 20), join(c, 10, node=1), join(c, 30, node=2)
     assert [each.number for each in (*others, holder, *waiters)] == [0, 0, 0, 0, 0, 1, 1]
@@ -27,14 +27,14 @@ def test_only_the_oldest_key_is_first(make):
 
 
 def test_retry_makes_no_second_waiter(make):
-    c = make(first_version=5)
+    c = make()
     first, retry = join(c, 7), join(c, 7, node=1)
     assert (retry.status, retry.revision, retry.number) == (Status.OK, first.revision, 1)
     assert converge(c).revision == 1
 
 
 def test_delayed_attempt_does_not_take_a_released_lock(make):
-    c = make(first_version=5)
+    c = make()
     join(c, 7, idempotency=b"key")
     wait_for(c, c.revoke(0, 7))
     join(c, 7, node=1, idempotency=b"key")
@@ -42,14 +42,14 @@ def test_delayed_attempt_does_not_take_a_released_lock(make):
 
 
 def test_id_of_another_lease_is_refused(make):
-    c = make(first_version=5)
+    c = make()
     wait_for(c, c.grant(0, 1000, lease=7))
     assert join(c, 7).status == Status.CONFLICT
     assert converge(c).state == {}
 
 
 def test_ttl_counts_from_the_entry(make):
-    c = make(first_version=5)
+    c = make()
     join(c, 1, b"other")
     c.run_for(90 * MS)
     began = c.now_us
@@ -58,9 +58,3 @@ def test_ttl_counts_from_the_entry(make):
     assert c.run_until(lambda: 7 not in c.leases(0), SECOND)
     assert c.now_us >= began + 500 * MS
     assert Name(b"job").key(7) not in c.items(0)
-
-
-def test_it_never_raises_the_cluster_version(make):
-    c = make(first_version=4)
-    assert [join(c, 7, node=node).status for node in range(3)] == [Status.NOT_UPGRADED] * 3
-    assert [c.cluster_version(node) for node in range(3)] == [4] * 3

@@ -19,6 +19,7 @@ from tests.sim.nodes import PATH
 HELLO, FORWARD, BYE, REGISTER = 1, 7, 12, 16
 OUTDATED, REMOVED = 1, 2
 NON_MEMBERS = 20
+CLUSTER_VERSION = 5
 UNKNOWN = 4
 STRATEGIES = pytest.mark.parametrize("strategy", [0, 1], ids=["DiskFirst", "MemFirst"])
 
@@ -490,7 +491,7 @@ def test_lagging_member_cannot_evict_a_member(make, config, obeyed):
         views.build_frame(
             HELLO,
             0,
-            0,
+            CLUSTER_VERSION,
             struct.pack("<HQQQQQQQQ", 1, other.cluster, 2, other.incarnation, 1, 9, 1_000, 1, 1),
         )
     )
@@ -516,7 +517,7 @@ def test_non_members_cannot_exhaust_the_peer_slots(make):
                 views.build_frame(
                     HELLO,
                     0,
-                    0,
+                    CLUSTER_VERSION,
                     struct.pack("<HQQQQQQQQ", 1, cluster, 100 + n, 7, node + 1, 0, 1, 1, 1_000_000),
                 )
             )
@@ -538,7 +539,7 @@ def test_removed_directory_is_not_mistaken_for_its_successor(make):
         views.build_frame(
             HELLO,
             0,
-            0,
+            CLUSTER_VERSION,
             struct.pack(
                 "<HQQQQQQQQ", 1, c.nodes[0].setup.cluster, 4, 7, leader + 1, 9, 1, 1, 1_000_000
             ),

@@ -66,7 +66,7 @@ def test_pending_write_is_completed_from_a_snapshot(make):
     leader, node = c.leader(), followers(c)[0]
     c.cut(leader, node, both=False)
     write = c.put(node, b"k", b"v", 9 * SECOND)
-    assert c.run_until(lambda: any(decode_command(p)[1] for _, p in c.commands()), SECOND)
+    assert c.run_until(lambda: any(p and decode_command(p)[1] for _, p in c.commands()), SECOND)
     c.cut(leader, node)
     for i in followers(c)[1:]:
         c.cut(i, node)
@@ -154,7 +154,7 @@ def test_only_rejected_writes_are_resent(make):
         is None
     )
     c.run_for(100 * MS)
-    copies = [decode_command(p)[2] for _, p in c.commands() if decode_command(p)[1]]
+    copies = [decode_command(p)[2] for _, p in c.commands() if p and decode_command(p)[1]]
     assert len(copies) == 21
     assert copies.count(sequence) == 2
     c.heal()

@@ -115,11 +115,6 @@ def test_fields_are_read_back(kind: int) -> None:
     assert views.decode_fields(frame(kind, 0, 5, BODIES[kind])) == FIELDS[kind]
 
 
-def test_handshake_without_a_cluster_version_means_version_1() -> None:
-    fields = views.decode_fields(frame(HELLO, 0, 0, BODIES[HELLO]))
-    assert fields == (*FIELDS[HELLO][:-1], 1)
-
-
 @pytest.mark.parametrize("kind", sorted(BODIES))
 def test_every_shorter_or_longer_body_is_refused(kind: int) -> None:
     body = BODIES[kind]
@@ -133,7 +128,7 @@ def test_every_shorter_or_longer_body_is_refused(kind: int) -> None:
 def test_handshake_of_another_protocol_version_may_be_longer() -> None:
     """This allows the error to name both versions."""
     body = struct.pack("<H", 2) + BODIES[HELLO][2:] + b"more"
-    assert views.decode_fields(frame(HELLO, 0, 0, body)) == (2, *FIELDS[HELLO][1:-1], 1)
+    assert views.decode_fields(frame(HELLO, 0, 0, body)) == (2, *FIELDS[HELLO][1:-1], 0)
     assert views.decode_fields(frame(HELLO, 0, 0, BODIES[HELLO][:-1])) is None
 
 

@@ -18,7 +18,6 @@ tests:
       - {series: 'dengine_disk_full{job="b", instance="1"}', values: '0x240'}
       - {series: 'dengine_diverged{job="b", instance="1"}', values: '0x240'}
       - {series: 'dengine_snapshots_failed_total{job="b", instance="1"}', values: '3x240'}
-      - {series: 'dengine_level_kept{job="b", instance="1", node="2", why="w"}', values: '1x60'}
       - {series: 'dengine_sync_duration_seconds_bucket{job="b", instance="1", le="0.1"}',
          values: '0+100x240'}
       - {series: 'dengine_sync_duration_seconds_bucket{job="b", instance="1", le="+Inf"}',
@@ -217,14 +216,3 @@ tests:
               description: "Check for other writers on this disk and for volume throttling. Writes wait
                 for an fsync on a majority of the nodes."
               runbook: docs/troubleshooting.md#dengineslowsyncs
-
-  - name: a member holds back the cluster version for an hour, as reported by every node
-    interval: 1m
-    input_series:
-      - {series: 'dengine_level_kept{job="a", instance="1", node="3", why="is old"}', values: '1x90'}
-      - {series: 'dengine_level_kept{job="a", instance="2", node="3", why="is old"}', values: '1x90'}
-    promql_expr_test:
-      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 50m}
-      - expr: 'count by (alertname, job, node) (ALERTS{alertstate="firing"})'
-        eval_time: 70m
-        exp_samples: [{labels: '{alertname="DengineLevelKept", job="a", node="3"}', value: 1}]

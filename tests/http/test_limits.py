@@ -24,9 +24,7 @@ from dengine.errors import RequestError, TooLargeError
 from tests.cli.invoke import dengine as cli
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.harness import b64
-from tests.released import versions
-from tests.released.make import unpacked
-from tests.support.cluster import SLOW_ELECTIONS, Answer, Cluster, eventually, free_ports, request
+from tests.support.cluster import SLOW_ELECTIONS, Answer, Cluster, free_ports, request
 
 MIB = 1 << 20
 EDGE = (-1, 0, 1)
@@ -147,12 +145,10 @@ OVERHEAD = 25 + 24 + 16 + 2 * 20 + 7 + 11 + 8
 
 
 class Nodes(Gateways):
-    """Three nodes with an etcd port. Those in `trees` run a released version."""
+    """Three nodes with an etcd port."""
 
-    spawn = versions.Mixed.spawn
-
-    def __init__(self, root: Path, trees: dict[int, Path], value_bytes: int) -> None:
-        self.trees, self.value_bytes = trees, value_bytes
+    def __init__(self, root: Path, value_bytes: int) -> None:
+        self.value_bytes = value_bytes
         super().__init__(root, 3)
 
     def _write_config(self, *arguments: Any) -> None:
@@ -163,40 +159,19 @@ class Nodes(Gateways):
 
     def follower(self) -> int:
         leader = self.wait_leader()
-        return next(i for i in self.nodes if i != leader and i not in self.trees)
+        return next(i for i in self.nodes if i != leader)
 
 
 @pytest.mark.long
 @pytest.mark.timing
 def test_maximum_limits_through_a_follower(tmp_path: Path) -> None:
-    with Nodes(tmp_path, {}, 16 * MIB) as cluster:
+    with Nodes(tmp_path, 16 * MIB) as cluster:
         i = cluster.follower()
         writers = routes(cluster.nodes[i].http, cluster.ports[i])
         accepted = write_at_edges({"all": writers["all"]}, 4096, 16 * MIB)
         for more, status in zip(EDGE, (200, 200, 400), strict=True):  # replaced below
             assert writers["etcd"]("e-first", "v" * (16 * MIB + more)).status == status
         accepted |= largest_transaction(cluster.nodes[i].http, 16 * MIB, MIB // 2 - OVERHEAD, 413)
-        check_survives(cluster, accepted, tmp_path)
-
-
-@pytest.mark.released("0.2")
-def test_version_2_limits_in_a_mixed_version_cluster(tmp_path: Path) -> None:
-    with Nodes(tmp_path, {3: versions.RELEASED["0.2"]}, MIB) as cluster:
-        i = cluster.follower()
-        port = cluster.nodes[i].http
-        eventually("level 2", lambda: post(port, "/txn", {}).status == 200, 10)
-        writers = routes(port, cluster.ports[i])
-        # A condition repeats the key in the command, which requires cluster version 3.
-        assert writers.pop("all")("k" * 4096, "v" * MIB).status == 501
-        accepted = write_at_edges(writers, 4096, MIB)
-        accepted |= largest_transaction(port, MIB, 4096 + 256 - OVERHEAD, 501)
-        # Cluster version 2 rejects by estimated size, on every node.
-        operations = [
-            {"put": {"key": "e-estimate", "value": "v" * 100_000}},
-            *[{"get": {"key": "none"}}] * 200,
-        ]
-        assert post(port, "/txn", {"then": operations}).status == 413
-        assert request(port, "GET", "/limits").json["level"] == 2
         check_survives(cluster, accepted, tmp_path)
 
 
@@ -376,21 +351,6 @@ def test_transaction_within_the_limits_is_applied(tmp_path: Path) -> None:
         with pytest.raises(RequestError, match="not an integer"):
             store.txn(then=[*operations[:-1], {"add": {"key": "p0"}}])
         assert store["n"] == b"2000"
-
-
-@pytest.mark.long
-def test_version_2_uses_estimates_and_omits_huge_results(tmp_path: Path) -> None:
-    with dengine.open(unpacked("0.2", tmp_path, "level2") / "level2") as store:
-        store.put("q/1", "small")
-        store.put("q/2", bytes(MIB))
-        with pytest.raises(TooLargeError):
-            store.txn(
-                then=[{"put": {"key": "p", "value": bytes(MIB)}}, *[{"get": {"key": "none"}}] * 17]
-            )
-        outcome = store.txn(
-            then=[{"delete": {"key": "q/1"}}, *[{"items": {"prefix": "q/", "limit": 1}}] * 5000]
-        )
-        assert (outcome.succeeded, outcome.results, "q/1" in store) == (True, None, False)
 
 
 @pytest.mark.parametrize(

@@ -138,12 +138,6 @@ def test_follower_names_the_leader() -> None:
             "warn",
             "ca.crt has expired",
         ),
-        (
-            {"level": 1, "level_kept_by": [{"id": 3, "why": "runs an older version"}]},
-            LEADER,
-            "warn",
-            "version stays at 1: node 3 runs an older version.",
-        ),
     ],
 )
 def test_problem_is_shown(changes: dict[str, Any], verdict: str, mark: str, trouble: str) -> None:

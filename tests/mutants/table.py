@@ -784,43 +784,18 @@ MUTANTS = {
         "Time, leases and locks",
         ("tests/core/test_lease_time.py",),
     ),
-    230: Mutant(
-        "the cluster version is raised although a member is disconnected",
-        "Node",
-        ("tests/core/test_cluster_version.py",),
-    ),
-    231: Mutant(
-        "the cluster version is raised although a member runs an older release",
-        "Node",
-        ("tests/core/test_cluster_version.py",),
-    ),
-    232: Mutant(
-        "the cluster version is raised although a learner runs an older release",
-        "Node",
-        ("tests/core/test_cluster_version.py",),
-    ),
     233: Mutant(
-        "a new operation is proposed before the cluster version is raised",
+        "a follower forwards writes below the live cluster version",
         "Node",
         ("tests/core/test_cluster_version.py",),
     ),
     234: Mutant(
-        "an older release is accepted after the cluster version is raised",
-        "Node",
-        ("tests/core/test_cluster_version.py",),
-    ),
-    235: Mutant(
-        "the version from a node's earlier connection is used",
+        "a leader leaves the cluster at its old version",
         "Node",
         ("tests/core/test_cluster_version.py",),
     ),
     236: Mutant(
         "a snapshot loses the cluster version", "Node", ("tests/core/test_cluster_version.py",)
-    ),
-    237: Mutant(
-        "a snapshot uses format 2 before the cluster version is raised",
-        "Node",
-        ("tests/core/test_cluster_version.py",),
     ),
     240: Mutant(
         "the number of keys that a transaction changes is unlimited",
@@ -988,11 +963,6 @@ MUTANTS = {
         "lease ids lost together with the cluster version upgrade are reused",
         "Time, leases and locks",
         ("tests/core/test_lease_time.py",),
-    ),
-    300: Mutant(
-        "a value above 1 MiB is proposed below cluster version 3",
-        "Node",
-        ("tests/core/test_cluster_version.py",),
     ),
     301: Mutant(
         "a command that apply would reject is appended",
@@ -1349,16 +1319,6 @@ MUTANTS = {
     ),
     521: Mutant(
         "a transaction is applied without checking its scope",
-        "Security",
-        ("tests/security/test_isolation.py::test_token_reaches_no_other_key",),
-    ),
-    522: Mutant(
-        "commands carry a scope below cluster version 4",
-        "Security",
-        ("tests/security/test_isolation.py::test_scope_is_logged_only_from_version_4",),
-    ),
-    523: Mutant(
-        "below cluster version 4, a token can use a lease that does not exist yet",
         "Security",
         ("tests/security/test_isolation.py::test_token_reaches_no_other_key",),
     ),
@@ -1883,11 +1843,6 @@ MUTANTS = {
     ),
     740: Mutant(
         "a lock's TTL counts from the last tick",
-        "Time, leases and locks",
-        ("tests/core/test_lock_command.py",),
-    ),
-    741: Mutant(
-        "a lock raises the cluster version",
         "Time, leases and locks",
         ("tests/core/test_lock_command.py",),
     ),

@@ -51,12 +51,10 @@ async def node(tmp_path: Path) -> AsyncIterator[tuple[Engine, int]]:
         yield engine, ports[2]
 
 
-def hello(
-    *, protocol: int = 1, cluster: int | None = None, node: int = 1, to: int = 3, flags: int = 0
-) -> bytes:
+def hello(*, protocol=1, cluster=None, node=1, to=3, flags=0, version=5) -> bytes:
     cluster = cluster_id("strangers", [1, 2, 3]) if cluster is None else cluster
     body = struct.pack("<HQQQQQQQQ", protocol, cluster, node, 77, to, 0, 1, 1, 0)
-    return views.build_frame(HELLO, flags, 0, body)
+    return views.build_frame(HELLO, flags, version, body)
 
 
 async def talk(port: int, *pieces: bytes) -> bytes:
@@ -85,6 +83,8 @@ INVALID_TRAFFIC = {
     "no hello": ((views.build_frame(PING, 0, 0, b""),), "no handshake"),
     "short hello": ((views.build_frame(HELLO, 0, 0, b"\1\0"),), "no handshake"),
     "version": ((hello(protocol=2),), "protocol version 2"),
+    "release 0.1": ((hello(version=0),), "runs dengine 0.5 or earlier"),
+    "release 0.5": ((hello(version=4),), "runs dengine 0.5 or earlier"),
     "cluster": ((hello(cluster=5),), "another cluster"),
     "unknown node": ((hello(node=9),), "node id 9"),
     "ourselves": ((hello(node=3),), "node id 3"),

@@ -11,7 +11,6 @@ from base64 import b64encode
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
-from itertools import permutations
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +21,6 @@ from dengine._security.permissions import OPERATIONS
 from dengine._server.route_table import CLIENT, ETCD, HEALTH, ROUTES, Route
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.grpc_client import PATHS, Channel, needs_grpc
-from tests.released import versions
 from tests.security.harness import create_token
 from tests.security.requests import OTHERS, OWN, REQUESTS, STEPS, Build, Draw
 from tests.support.cluster import Cluster, request
@@ -34,13 +32,9 @@ WAIT_S = 30
 
 
 class Secured(Gateways):
-    """A single node with access control, whose cluster starts at version `level`."""
+    """A single node with access control."""
 
-    def __init__(self, root: Path, level: int) -> None:
-        self.prelude = (
-            "import functools, dengine._node.datadir as m; "
-            f"m.Setup = functools.partial(m.Setup, first_version={level})"
-        )
+    def __init__(self, root: Path) -> None:
         super().__init__(
             root, 1, settings={"access.required": True, "machines": {"n": "examples.ledger:Ledger"}}
         )
@@ -200,9 +194,8 @@ def test_requests_cover_both_tables() -> None:
 
 @needs_grpc
 @pytest.mark.long
-@pytest.mark.parametrize("level", [3, 5])
-def test_token_reaches_no_other_key(tmp_path: Path, level: int) -> None:
-    rng = random.Random(level)
+def test_token_reaches_no_other_key(tmp_path: Path) -> None:
+    rng = random.Random(5)
     plan = [
         (route, transport, build)
         for route in ROUTES
@@ -211,13 +204,12 @@ def test_token_reaches_no_other_key(tmp_path: Path, level: int) -> None:
         if transport != "grpc" or "/v3/" in route.line
     ]
     rng.shuffle(plan)
-    with Secured(tmp_path, level) as cluster, closing(Race(cluster, rng)) as race:
+    with Secured(tmp_path) as cluster, closing(Race(cluster, rng)) as race:
         for each in plan:
             race.run(*each, "outside")
             if each[2] and race.run(*each, "new").names_lease:
-                for case in ("before", "new", *["empty"] * 2 * (level >= 4)):
+                for case in ("before", "new", "empty", "empty"):
                     race.run(*each, case)
-        assert (cluster.health(1) or {})["level"] == level
         state = race.items()
         cluster.kill(1)
         cluster.start(1)
@@ -227,39 +219,13 @@ def test_token_reaches_no_other_key(tmp_path: Path, level: int) -> None:
         assert race.items() == state
 
 
-def use_a_lease(token: dict[str, str], key: str, *ports: int) -> None:
-    """Grant a lease at the first port, and use it at once at the last."""
-    id = request(ports[0], "POST", "/leases", b'{"ttl": 600}', token).json["id"]
-    assert request(ports[-1], "PUT", f"/kv/{key}?lease={id}", b"1", token).status == 200
-    for port in (ports[-1], ports[0]):  # the retry gets the first attempt's result
-        assert request(
-            port, "DELETE", f"/leases/{id}", None, {**token, "Idempotency-Key": str(id)}
-        ).json == {"ended": True}
-    assert request(ports[-1], "PUT", f"/kv/{key}?lease={id}", b"1", token).status == 409
-
-
-@pytest.mark.parametrize("level", [3, 4])
 @pytest.mark.long
-def test_scope_is_logged_only_from_version_4(tmp_path: Path, level: int) -> None:
-    with Secured(tmp_path, level) as cluster:
-        node = cluster.nodes[1]
-        use_a_lease(tokens_of(cluster)[1], "app/1", node.http)
-        assert (cluster.health(1) or {})["level"] == level
-        logged = False
-        for path in (node.data / "log").iterdir():
-            with suppress(FileNotFoundError), path.open("rb") as file:
-                logged |= b"\4\0\0\0app/" in file.read(1 << 20)
-        assert logged == (level == 4)
-
-
-@pytest.mark.released("0.3")
-def test_leases_beside_an_older_node(tmp_path: Path) -> None:
-    with versions.Mixed(
-        tmp_path, {3: versions.RELEASED["0.3"]}, settings={"access": {"required": True}}
-    ) as cluster:
-        token = tokens_of(cluster)[1]
-        ports = [node.http for node in cluster.nodes.values()]
-        for port in ports:
-            assert request(port, "GET", "/limits", None, token).json["level"] < 4
-        for pair in permutations(ports, 2):
-            use_a_lease(token, "app/1", *pair)
+def test_retried_revocation_with_a_scope_gets_its_first_result(tmp_path: Path) -> None:
+    with Secured(tmp_path) as cluster:
+        token, port = tokens_of(cluster)[1], cluster.nodes[1].http
+        id = request(port, "POST", "/leases", b'{"ttl": 600}', token).json["id"]
+        assert request(port, "PUT", f"/kv/app/1?lease={id}", b"1", token).status == 200
+        for _ in range(2):
+            ended = request(port, "DELETE", f"/leases/{id}", None, token | {"Idempotency-Key": "k"})
+            assert ended.json == {"ended": True}
+        assert request(port, "PUT", f"/kv/app/1?lease={id}", b"1", token).status == 409

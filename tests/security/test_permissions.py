@@ -18,7 +18,6 @@ from dengine._security.tokens import decode_record, hashed, new_record, new_toke
 from dengine._server.http.handler import Request
 from dengine._server.http.tokens import Tokens
 from tests.cli.invoke import dengine as cli
-from tests.released import versions
 from tests.security.harness import SecuredNode, create_token, run_node, token_request
 from tests.support.cluster import Answer, eventually, request
 from tests.support.engines import run
@@ -242,39 +241,3 @@ def test_certificate_maps_to_at_most_one_token(node: SecuredNode) -> None:
         find_caller(dict.fromkeys(names, record), None, ("shop",)).name
         for names in ((b"a", b"b"), (b"b", b"a"))
     } == {"b"}
-
-
-@pytest.mark.released("0.2")
-def test_tokens_in_a_mixed_version_cluster(tmp_path: Path) -> None:
-    """Both versions update tokens and take backups; `backup` needs cluster version 3."""
-
-    def command(i: int, *words: object) -> tuple[int, str]:
-        url = f"http://127.0.0.1:{cluster.nodes[i].health}"
-        done = cli(
-            *[str(word).replace("URL", url) for word in words],
-            env={
-                "DENGINE_HEALTH": url,
-                "DENGINE_TOKEN_FILE": str(cluster.nodes[i].data / "admin.token"),
-            },
-        )
-        return done.exit_code, done.output
-
-    with versions.Mixed(
-        tmp_path, {3: versions.RELEASED["0.2"]}, settings={"access": {"required": True}}
-    ) as cluster:
-        assert command(1, "token", "new", "web", "--write", "--prefix", "app/")[0] == 0
-        for i, permission in ((1, "read"), (3, "watch")):
-            assert command(i, "token", "change", "web", f"--{permission}")[0] == 0
-            (web,) = json.loads(command(4 - i, "token", "list", "--json")[1])
-            assert (web["rights"], web["prefixes"]) == ([permission], ["app/"])
-        assert command(3, "backup", "URL", tmp_path / "saved")[0] == 0
-        assert "node 3 runs an older version" in command(1, "token", "new", "job", "--backup")[1]
-        cluster.terminate(3)
-        cluster.trees = {}
-        cluster.start(3)
-        eventually(
-            "the token is created",
-            lambda: command(1, "token", "new", "job", "--backup")[0] == 0,
-            15,
-        )
-        assert (cluster.health(1) or {})["level"] == 3

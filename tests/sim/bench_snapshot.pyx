@@ -1,5 +1,5 @@
 """Python wrappers for the snapshot writer and reader, on a simulated or real disk."""
-from libc.stdint cimport uint32_t, uint64_t
+from libc.stdint cimport uint64_t
 from libc.string cimport memset
 
 from dengine._core.base.interfaces cimport MAX_KEY, MAX_VALUE, Io, Item
@@ -27,10 +27,9 @@ cdef class WriterBench:
 
     def __init__(self, Disk disk, str directory, KV kv not None, bytes engine not None=b"", *,
                  uint64_t index=5, uint64_t term=2, uint64_t crc=3, uint64_t cluster=7,
-                 uint64_t incarnation=9, uint32_t format=1, Table leases=None):
+                 uint64_t incarnation=9, Table leases=None):
         cdef SnapshotHeader h
         memset(&h, 0xFF, sizeof(h))             # the writer must set the remaining fields
-        h.format = format
         h.cluster = cluster
         h.incarnation = incarnation
         h.index = index

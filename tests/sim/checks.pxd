@@ -16,7 +16,7 @@ cdef class Checks(DiskTracker):
     cdef Words committed_us                 # by index - 1: the time of the commit
     # (index, payload) of committed commands; the payload of a revision jump is a number
     cdef readonly list commands
-    cdef dict switches                      # index -> version, for committed version switches
+    cdef uint64_t switched_at               # index of the first committed version switch, or 0
     cdef const uint64_t *now_us
     cdef uint64_t max_unflushed_us
     cdef Words digests                      # state digest by applied index; 0: not applied yet

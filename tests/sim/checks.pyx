@@ -15,7 +15,7 @@ from dengine._core.raft.quorum cimport all_have, quorum_has
 from dengine._core.raft.wire cimport (FRAME_DURABLE, FRAME_OK, FRAME_VOTE, FRAME_VOTED, Frame,
                                       frame_check, message_decode)
 from dengine._core.store.state cimport ReplicatedState
-from tests.sim.disk_tracker cimport command_version, crc_of, entry_of, switch_version
+from tests.sim.disk_tracker cimport crc_of, entry_of, needs_switch
 from tests.sim.maps cimport Map, Words, push
 
 from tests.sim.disk_tracker import Violation
@@ -37,7 +37,6 @@ cdef class Checks(DiskTracker):
     def __cinit__(self, int nodes, int strategy):
         self.configs = []
         self.commands = []
-        self.switches = {}
         self.chain, self.leaders, self.sent_votes, self.noops = Map(), Map(), Map(), Map()
 
     def __dealloc__(self):
@@ -233,7 +232,7 @@ cdef class Checks(DiskTracker):
         self.lost_writes += n - kept
         self.committed.count = self.committed_in.count = self.committed_us.count = kept
         self.commands = [c for c in self.commands if c[0] <= kept]
-        self.switches = {i: version for i, version in self.switches.items() if i <= kept}
+        self.switched_at = self.switched_at if self.switched_at <= kept else 0
         self.configs = [c for c in self.configs if c[0] <= kept]
         self.members = self.configs[len(self.configs) - 1][1] if self.configs else {}
         for i in range(kept + 1, self.digests.count):
@@ -290,12 +289,12 @@ cdef class Checks(DiskTracker):
         cdef Members m
         cdef int i
         if is_switch(r.kind):
-            if not self.switches:
+            if not self.switched_at:
                 self.commands.append((index, None))
-            self.switches[index] = switch_version(r)
+                self.switched_at = index
         elif r.kind == ENTRY_COMMAND:
-            if command_version(<const char *>(r + 1), r.length - RECORD_HEADER) > max(
-                    self.switches.values(), default=1):
+            if not self.switched_at and needs_switch(<const char *>(r + 1),
+                                                     r.length - RECORD_HEADER):
                 raise Violation(f"entry {index} uses a new operation before the version switch")
             self.commands.append((index, (<const char *>r)[RECORD_HEADER:r.length]))
         elif r.kind == ENTRY_NOOP and r.length > RECORD_HEADER:

@@ -61,7 +61,6 @@ cdef class Cluster(AdminCluster):
     cdef public int keyed_percent           # of writes: with an Idempotency-Key
     cdef public int session_percent         # of the other writes: in a client session
     cdef public bint touches                # transactions may touch keys
-    cdef public int rise_percent            # of writes: cluster version upgrades
     cdef public bint large                  # some values have hundreds of KiB
     cdef uint64_t writes
     cdef uint64_t keys_used

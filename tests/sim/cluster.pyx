@@ -6,7 +6,7 @@ from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, MISSING, NOT_PRO
                                             NOT_UPGRADED, NO_SPACE, OK, OVERLOADED, RENEWAL,
                                             STATUSES, UNKNOWN, Item, Outcome)
 from dengine._core.disk.preallocation cimport Segment
-from dengine._core.disk.record cimport ENTRY_TICK
+from dengine._core.disk.record cimport ENTRY_SWITCH, ENTRY_SWITCH3, ENTRY_TICK
 from dengine._core.disk.segments cimport offset_of
 from dengine._core.http.request cimport with_idempotency_key
 from dengine._core.node cimport inbound as frames
@@ -18,15 +18,15 @@ from dengine._core.raft.wire cimport FRAME_BYE, FRAME_OK, Frame, frame_check
 from dengine._core.snapshot.metadata cimport engine_encode
 from dengine._core.store.command cimport (BATCH, COMMAND_HEADER, DELETE, DELETE_IF, EXISTS, GET,
                                           GRANT, IS_REVISION, LOCK, MACHINE_COMMAND, PUT, PUT_IF,
-                                          REVOKE, TXN, UPGRADE, encode_delete, encode_delete_if,
+                                          REVOKE, TXN, encode_delete, encode_delete_if,
                                           encode_grant, encode_in_session, encode_machine_command,
-                                          encode_put, encode_put_if, encode_revoke, encode_upgrade,
+                                          encode_put, encode_put_if, encode_revoke, encode_switch,
                                           has_key)
 from dengine._core.store.idempotency cimport CHUNK, PinnedResults, Idempotency, CachedResult
 from dengine._core.store.kv cimport KV
 from dengine._core.store.leases cimport Leases
 from dengine._core.store.txn_codec cimport TIME_BYTES
-from tests.sim.disk_tracker cimport command_version, crc_of, entry_of
+from tests.sim.disk_tracker cimport crc_of, entry_of, needs_switch
 from tests.sim.events cimport EV_CLIENT
 from tests.sim.leases cimport Table
 from tests.sim.memfs cimport clock_us
@@ -57,8 +57,6 @@ cdef class Client(Waiter):
         cdef int status = outcome.status
         cdef uint64_t revision = outcome.revision
         cdef const Item *item = NULL
-        if status == NOT_UPGRADED and self.sequence:
-            raise Violation(f"{self!r} has a sequence number, so a leader may have it")
         self.number = outcome.number
         if self.kind == LOCK:
             self.revision = revision
@@ -129,7 +127,7 @@ cdef class Client(Waiter):
         return {GET: ("linearizable read", "lease read", "eventual read", "renewal")[self.rule],
                 PUT: "put", DELETE: "delete", PUT_IF: "put if", DELETE_IF: "delete if",
                 BATCH: "batch", TXN: "transaction", GRANT: "grant", REVOKE: "revoke",
-                MACHINE_COMMAND: "machine command", UPGRADE: "upgrade", LOCK: "lock"}[self.kind]
+                MACHINE_COMMAND: "machine command", LOCK: "lock"}[self.kind]
 
     def __repr__(self):
         return (f"<{self.name()} {self.key_text} {(self.value or b'')[:20]} "
@@ -175,13 +173,9 @@ cdef class Session:
         if <int>c.draw(100) >= c.write_percent:
             x = c.new_client(self.node, key, GET, <int>c.draw(3), timeout)
             x.key, x.policy = key, x.rule
-        elif c.rise_percent and <int>c.draw(100) < c.rise_percent:
-            x = c.new_client(self.node, b"", UPGRADE, 0, timeout)
-            x.command = encode_upgrade()
         elif c.batch_percent and <int>c.draw(100) < c.batch_percent:
             x = self.batch(timeout)
-        elif (c.txn_percent and not (node.old and node.old_version == 1)
-              and <int>c.draw(100) < c.txn_percent):
+        elif c.txn_percent and <int>c.draw(100) < c.txn_percent:
             x = self.transaction(timeout)
         elif kind < 30:
             x = c.new_client(self.node, key, PUT, 0, timeout)
@@ -208,8 +202,7 @@ cdef class Session:
             c.keys_used += 1
             x.keyed = True
             x.command = with_idempotency_key(b"%d" % c.keys_used, x.command)
-        elif (c.session_percent and x.kind != GET and not node.old
-              and <int>c.draw(100) < c.session_percent):
+        elif c.session_percent and x.kind != GET and <int>c.draw(100) < c.session_percent:
             self.sequence += 1
             x.keyed = True
             fields = struct.pack("<3Q", self.number + 1, self.sequence, 0)
@@ -264,7 +257,7 @@ cdef class Session:
         for _ in range(c.draw(most + 1)):
             kind = c.draw(10)
             key = b"k%d" % c.draw(c.keys)
-            if c.touches and not (<SimNode>c.nodes[self.node]).old and c.draw(10) == 0:
+            if c.touches and c.draw(10) == 0:
                 c.count("touch")
                 found.append({"touch": {"key": key}})
             elif kind < 4:
@@ -425,19 +418,18 @@ cdef class Cluster(AdminCluster):
         """Return the time that the node reports as left of a lease."""
         return self.leases(node)[lease][1] - (<SimNode>self.nodes[node]).driver.core.time_ms()
 
-    def rise(self, int node, uint64_t timeout_us=5_000_000):
-        """Submit a request that only upgrades the cluster to the newest version."""
-        cdef Client c = self.new_client(node, b"", UPGRADE, 0, timeout_us)
-        c.command = encode_upgrade()
-        return self.submit(c)
+    def switch(self, int version):
+        """Make an old leader raise the cluster version, as a release before 0.10 would."""
+        cdef Driver driver = (<SimNode>self.nodes[self.leader()]).driver
+        cdef bytes payload = encode_switch(version)
+        kind = ENTRY_SWITCH if version == 2 else ENTRY_SWITCH3 + version - 3
+        driver.core.log.append(driver.core.raft.term, kind, payload, len(payload))
+        driver.core.raft.propose(1)
+        driver.schedule()
 
     def cluster_version(self, int node):
         """Return the cluster version that the node has applied."""
         return (<SimNode>self.nodes[node]).driver.core.state.cluster_version
-
-    def lacking(self, int node):
-        """Return the reason that the node gave when it last refused a new operation."""
-        return (<SimNode>self.nodes[node]).driver.core.upgrade_error
 
     def get(self, int node, bytes key not None, int policy, uint64_t timeout_us=5_000_000):
         """Submit a read."""
@@ -470,9 +462,9 @@ cdef class Cluster(AdminCluster):
             c.expires_ms = node.driver.requests.deadlines.connected_ms() + EXPIRES_MS
         if self.event_log is not None:
             self.log_event(f"{c.describe()}: asked")
-        if node.old and c.command is not None and (
-                c.op == UPGRADE or command_version(c.command, len(c.command)) > node.old_version):
-            refused.status = NOT_UPGRADED       # the released version has no such request
+        if (node.old and node.driver.core.state.cluster_version == 1 and c.command is not None
+                and needs_switch(c.command, len(c.command))):
+            refused.status = NOT_UPGRADED
             refused.revision = refused.number = 0
             c.done(&refused)
         else:
@@ -657,7 +649,7 @@ cdef bytes sessions_of(Driver driver):
     """Return the sessions in snapshot encoding, without the time and the node-local index up to
     which state machines were saved."""
     cdef bytes engine = engine_encode(ConfigEntry(0, b""), driver.core.state)
-    return engine[:len(engine) - 16 - (16 if driver.core.state.cluster_version > 1 else 0)]
+    return engine[:len(engine) - 32]
 
 
 cdef bytes newest(Idempotency known, uint64_t count):

@@ -111,9 +111,6 @@ EXPECTED = (
             "not upgraded",
         )
     ),
-    "switch proposed",
-    "older version refused",
-    "newer directory refused",
     "watch: begun",
     "watch: went on",
     "watch: past gone",

@@ -20,8 +20,7 @@ cdef enum:
 # Return an entry, or its checksum, from the log's tail or the page cache. These bypass the node's
 # Io, so they cannot hit an injected fault or change what the node keeps in memory.
 cdef const Record *entry_of(Log log, uint64_t index) except NULL
-cdef int command_version(const char *p, size_t n) noexcept      # cluster version that it needs
-cdef int switch_version(const Record *r) noexcept               # 0 if it is not a version switch
+cdef bint needs_switch(const char *p, size_t n) noexcept        # cluster version 1 lacks it
 cdef uint32_t crc_of(Log log, uint64_t index) except? 0xFFFFFFFF
 
 

@@ -6,10 +6,9 @@ from libc.string cimport memcmp
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.interfaces cimport MEM_FIRST, PAGE
 from dengine._core.disk.preallocation cimport Segment
-from dengine._core.disk.record cimport is_switch
 from dengine._core.disk.segments cimport offset_of
 from dengine._core.raft.quorum cimport quorum_has
-from dengine._core.store.command cimport Command, command_decode, min_version
+from dengine._core.store.command cimport BATCH, REGISTER, Command, command_decode
 from tests.sim.maps cimport Map, push
 from tests.sim.memfs cimport File, Name, State, file_at, file_named, name_of
 
@@ -271,10 +270,6 @@ cdef bint has_durable_name(const State *d, const File *f) noexcept:
     return True
 
 
-cdef int command_version(const char *p, size_t n) noexcept:
+cdef bint needs_switch(const char *p, size_t n) noexcept:
     cdef Command c
-    return 1 if command_decode(p, n, &c) else min_version(&c, n)
-
-
-cdef int switch_version(const Record *r) noexcept:
-    return (<const uint32_t *>(r + 1))[0] if is_switch(r.kind) else 0
+    return not command_decode(p, n, &c) and (BATCH < c.op < REGISTER or c.keyed and c.in_session)

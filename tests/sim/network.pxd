@@ -23,7 +23,6 @@ cdef class MemLink(Link):
     cdef bint refused                       # refused, so the next attempt is delayed
     cdef bint open                          # the owner has not noticed a disconnect
     cdef bint up                            # the handshake succeeded on this side
-    cdef uint64_t max_version               # from the peer's handshake
     cdef uint64_t incarnation               # likewise
     cdef bint broken                        # nothing that is sent from now on arrives
     cdef MemLink other
@@ -49,8 +48,6 @@ cdef class Network(Nodes):
     cdef int arrive(self, MemLink link) except -1
     cdef int feed(self, MemLink link, bytes data) except -1
     cdef object frame(self, MemLink link, const Frame *f)
-    cdef int check_switch(self, SimNode node) except -1
-    cdef bint has_unknown_entry(self, MemLink link, const Frame *f) except -1
     cdef object on_bye(self, MemLink link, const Frame *f)
     cdef int dial(self, int a, int b) except -1
     cdef int break_link(self, MemLink link) except -1

@@ -2,19 +2,11 @@
 from collections import deque
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
-from libc.stdint cimport uint32_t
 from libc.string cimport memcpy
 
-from dengine._core.base.fields cimport padded
-from dengine._core.base.interfaces cimport RECORD_HEADER
-from dengine._core.disk.record cimport ENTRY_COMMAND, Record
 from dengine._core.node cimport inbound as frames
-from dengine._core.raft.members cimport Members
-from dengine._core.raft.messages cimport Message
-from dengine._core.raft.wire cimport (FRAME_APPEND, FRAME_BYE, FRAME_HELLO, FRAME_NAMED, FRAME_OK,
-                                      FRAME_PART, Hello, Outbox, REMOVED, append_decode,
-                                      frame_check, hello_decode)
-from tests.sim.disk_tracker cimport command_version, switch_version
+from dengine._core.raft.wire cimport (FRAME_BYE, FRAME_HELLO, FRAME_OK, FRAME_PART, Hello, Outbox,
+                                      REMOVED, frame_check, hello_decode)
 from tests.sim.events cimport (EV_CLIENT, EV_CUT_TIMEOUT, EV_DATA, EV_DIAL, EV_DOWN, EV_RESUME,
                                Event)
 from tests.sim.frame_text cimport describe
@@ -113,31 +105,7 @@ cdef class Network(Nodes):
             self.down(link)
         else:
             self.node_event(node, kind, what)
-        self.check_switch(node)
         return self.after_step(node)
-
-    cdef int check_switch(self, SimNode node) except -1:
-        """Check that a new version switch is supported by every member's handshake."""
-        cdef Members *m
-        cdef MemLink link
-        cdef int i
-        if not node.alive or node.driver.requests.cluster_version.proposed_term == 0:
-            return 0
-        switch = (node.driver.requests.cluster_version.proposed_term,
-                  node.driver.requests.cluster_version.proposed)
-        if switch == node.switched:
-            return 0
-        m = &node.driver.core.members
-        node.switched = switch
-        self.count("switch proposed")
-        self.log_event(f"node {node.index + 1} proposes the switch")
-        for i in range(m.count):
-            if m.flags[i] == 0 or m.id[i] == <uint64_t>node.index + 1:
-                continue
-            link = node.links[m.id[i] - 1]
-            if link is None or not link.up or link.max_version < switch[1]:
-                raise Violation(f"node {node.index + 1} proposes the switch without node {m.id[i]}")
-        return 0
 
     # -------------------------------------------------------------------------------- connections
     cdef int connect(self, int i) except -1:
@@ -250,7 +218,6 @@ cdef class Network(Nodes):
             if fault == FRAME_PART:
                 break
             why = f"frame fault {fault}" if fault != FRAME_OK else self.frame(link, &f)
-            self.check_switch(self.nodes[link.owner])  # the next frame may end the connection
             at += used
         link.rest = data[at:]
         if why is not None and link.open:
@@ -273,10 +240,6 @@ cdef class Network(Nodes):
             return None                         # refused, so its frames are ignored
         if f.kind == FRAME_BYE:
             return self.on_bye(link, f)
-        if link.up and node.old and self.has_unknown_entry(link, f):
-            self.break_link(link)
-            self.down(link)
-            return None
         if link.up:
             return frames.receive(node.driver, link.slot, f)
         if f.kind != FRAME_HELLO or hello_decode(f, &h):
@@ -284,14 +247,7 @@ cdef class Network(Nodes):
         slot = frames.slot_for(node.driver, &h)
         if frames.is_removed(node.driver, slot, &h) or slot < 0:
             return self.send_bye(link, slot >= 0 or frames.is_removed(node.driver, slot, &h))
-        if frames.is_too_old(node.driver, &h):
-            self.count("older version refused")
-            return self.send_bye(link, False)
-        if h.max_version < node.driver.core.state.cluster_version:
-            raise Violation(f"node {link.owner + 1} has applied the version switch, but accepts "
-                            f"node {link.peer + 1}, which does not support it")
         link.slot = slot
-        link.max_version = h.max_version
         if not link.dialled:
             self.send_hello(link)
         if frames.is_outdated(node.driver, link.slot, &h):
@@ -303,32 +259,6 @@ cdef class Network(Nodes):
         frames.link_up(node.driver, link.slot, link, &h)
         frames.bulk_up(node.driver, link.slot, link, &h)
         return None
-
-    cdef bint has_unknown_entry(self, MemLink link, const Frame *f) except -1:
-        """Return whether a released version would disconnect because of an unknown entry.
-
-        The only such entry that it may be sent is the version switch itself, if the node started
-        after that was proposed.
-        """
-        cdef Message m
-        cdef uint32_t crc
-        cdef uint64_t _
-        cdef const char *at
-        cdef size_t size
-        cdef int known = (<SimNode>self.nodes[link.owner]).old_version
-        if f.kind > FRAME_NAMED and known == 1:
-            raise Violation(f"node {link.peer + 1} sends {KINDS[f.kind]} to an older version")
-        if f.kind != FRAME_APPEND or append_decode(f, 1, &m, &crc, &at, &size):
-            return False
-        for _ in range(m.count):
-            if switch_version(<const Record *>at) > known:
-                self.count("switch refused by an older version")
-                return True
-            if (<const Record *>at).kind == ENTRY_COMMAND and command_version(
-                    at + RECORD_HEADER, (<const Record *>at).length - RECORD_HEADER) > known:
-                raise Violation(f"node {link.peer + 1} sends a new operation to an older version")
-            at += padded((<const Record *>at).length)
-        return False
 
     def send_bye(self, MemLink link not None, bint removed):
         """Refuse the peer with a bye frame, which makes it disconnect."""
@@ -361,8 +291,6 @@ cdef class Network(Nodes):
     def put_hello(self, MemLink link not None, Outbox box not None):
         cdef Hello h
         frames.hello((<SimNode>self.nodes[link.owner]).driver, link.peer + 1, &h)
-        if (<SimNode>self.nodes[link.owner]).old:
-            h.max_version = 2 if (<SimNode>self.nodes[link.owner]).old_version == 2 else 0
         box.hello(&h)
 
     cdef int dial(self, int a, int b) except -1:
@@ -476,7 +404,6 @@ cdef class Network(Nodes):
 
     def after_input(self, int i):
         """Run the workers and checks of node i, after input that did not come over these links."""
-        self.check_switch(self.nodes[i])
         self.after_step(self.nodes[i])
 
     def cover(self):

@@ -18,9 +18,7 @@ cdef class SimNode:
     cdef readonly Disk disk
     cdef readonly uint64_t life             # generation: grows with each start and exit
     cdef readonly bint alive
-    cdef public bint old                    # imitates a released version
-    cdef public int old_version             # the highest cluster version of that release
-    cdef tuple switched                     # (term, version) of its last proposed switch
+    cdef public bint old                    # like 0.9, it does not raise the cluster version
     cdef bint paused
     cdef uint64_t overruns_us               # its clock stood still, so its lease may last till then
     cdef list deferred                      # events while paused

@@ -7,8 +7,8 @@ from dengine._core.disk.jobs cimport refresh_mark
 from dengine._core.disk.worker cimport JOBS, Ring
 from dengine._core.node.open cimport open_with
 from dengine._core.raft.messages cimport LEADER
+from dengine._core.store.versions cimport FIRST_VERSION
 from tests.sim.disk cimport Disk
-from tests.sim.disk_tracker cimport entry_of, switch_version
 from tests.sim.events cimport (EV_ALLOCATE, EV_BACKGROUND, EV_DELAYED_SYNC, EV_RESUME, EV_STEP,
                                EV_SYNC, EV_TICK, EV_WORK)
 from tests.sim.memfs cimport (CALL_SYNC, CALL_SYNC_DIR, CALL_WRITE, arm, clock_us, cut_power,
@@ -23,15 +23,6 @@ CAPACITY = 4 << 20              # maximum file size
 STALL_US = 50_000               # polling interval of a stalled disk
 PATH = "/node"                  # the data directory on each node's own disk
 ROLES = ("follower", "precandidate", "candidate", "leader")
-
-
-cdef bint holds_switch(Driver driver, int known) except -1:
-    """Return whether the node's data has a cluster version above `known`."""
-    cdef uint64_t index
-    for index in range(driver.core.log.first(), driver.core.log.last + 1):
-        if switch_version(entry_of(driver.core.log, index)) > known:
-            return True
-    return <int>driver.core.state.cluster_version > known
 
 
 cdef class Loop:
@@ -87,7 +78,7 @@ cdef class Nodes(Events):
             max_unflushed_us=200_000, segment_bytes=1 << 20, min_timeout_ms=600, timeout_ms=1200,
             heartbeat_ms=100, lease_ms=500, waiting_writes=10_000,
             waiting_reads=10_000, waiting_bytes=1 << 30, idempotency_retention_ms=20_000,
-            boot_id=bytes(16), first_version=1,
+            boot_id=bytes(16),
             snapshot_entries=1 << 40, snapshot_bytes=1 << 40, snapshot_keep_bytes=1 << 40)
         fields.update(options)
         self.checks.max_unflushed_us = fields["max_unflushed_us"]
@@ -97,7 +88,6 @@ cdef class Nodes(Events):
     def new_node(self, int index, dict fields):
         cdef SimNode node = SimNode()
         node.index = index
-        node.old_version = 1
         if index >= self.first:
             fields = fields | {"joins": True, "members": [
                 *fields["members"], (index + 1, b"node:%d" % (index + 1))]}
@@ -206,12 +196,8 @@ cdef class Nodes(Events):
             raise Violation(f"node {i + 1} is recovering, but lost nothing: "
                             f"{node.driver.core.meta.recovery_reason}")
         node.forgot = False
-        if node.old and holds_switch(node.driver, node.old_version):
-            self.count("newer directory refused")       # so start the current version instead
-            node.old = False
         if node.old:
-            node.driver.requests.cluster_version.first = 1
-        node.switched = 0, 0
+            node.driver.core.live_version = FIRST_VERSION
         node.alive = True
         node.paused = node.syncing = node.preparing = node.allocating = False
         node.late_us = node.role = node.seen_steps = 0

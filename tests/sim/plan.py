@@ -96,10 +96,7 @@ class Plan:
     batch_percent: int = 0  # of the writes
     txn_percent: int = 0  # of the writes that are not batches
     spare: int = 0  # nodes that may join
-    old: int = 0  # bit mask of the nodes that start as a released version
-    old_newcomers: bool = False  # nodes that join or are replaced run the released version
-    old_version: int = 1  # the highest cluster version of that release
-    rise_percent: int = 0  # of the writes: cluster version upgrades
+    old: bool = False  # the nodes start as 0.9 at cluster version 1, and restart as either release
     watchers: int = 0
     locks: int = 0
     orders: int = 0  # clients that send state machine commands
@@ -198,21 +195,17 @@ def plan(seed: int, **fixed: Any) -> Plan:
     p.options["idempotency_retention_ms"] = r.choice((20_000, 20_000, 300))
     p.options["snapshot_keep_bytes"] = r.choice((0, 0, 64 << 10))
     p.batch_percent = r.choice((0, 20, 60))
-    p.old = r.randrange(1 << nodes + p.spare) if r.random() < 0.3 else 0
-    p.rise_percent = r.choice((0, 2, 20))
+    p.old = r.random() < 0.25
     p.txn_percent = r.choice((0, 20, 60))
     p.watchers = r.choice((1, 3, 6))
     p.options["history_bytes"] = r.choice((16 << 10, 1 << 20, 1 << 20))
     p.locks = r.choice((0, 1, 5, 12))
     p.orders = r.choice((0, 0, 1, 4))
-    p.old_newcomers = r.random() < 0.15
     for added in [f for f in p.faults if f.kind == "add"]:  # random promotions rarely hit
         if (at := added.at_ms + r.randrange(1500)) < p.load_ms and r.random() < 0.5:
             p.faults.append(Fault(at, "promote", -1, r.randrange(1 << 20), 0))
     p.faults.sort(key=lambda f: f.at_ms)
     p.options["mmap"] = r.choice((0, 1, 1))
-    p.options["first_version"] = r.choice((1, 1, 4, 5))
-    p.old_version = r.choice((1, 2))
     p.session_percent, p.touches = r.choice(((0, False), (0, False), (0, True), (60, True)))
     p.options["idempotency_bytes"] = r.choice((1 << 30, 1 << 30, 40 * IDEMPOTENCY_RESULT_BYTES))
     p.idle_ms = r.choice((0, 0, 0, 0, 0, 10_000, 40_000))

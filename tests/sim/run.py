@@ -63,13 +63,12 @@ class Run:
         c.think_us, c.keys, c.large = p.think_us, p.keys, p.large
         c.write_percent, c.keyed_percent = p.write_percent, p.keyed_percent
         c.batch_percent, c.txn_percent = p.batch_percent, p.txn_percent
-        c.rise_percent, c.session_percent, c.touches = p.rise_percent, p.session_percent, p.touches
+        c.session_percent, c.touches = p.session_percent, p.touches
         c.delay_us = p.delay_us or c.delay_us
         c.on_stop = self._stopped
         c.until_us = p.load_ms * MS
         for node in self.all:
-            c.nodes[node].old = bool(p.old >> node & 1)
-            c.nodes[node].old_version = p.old_version
+            c.nodes[node].old = p.old
             if p.drift_ppm:
                 c.set_clock(node, c.pick(1 << 40), c.pick(2 * p.drift_ppm + 1) - p.drift_ppm)
         self.healed = False
@@ -405,7 +404,6 @@ class Run:
         if node in self.joined:
             c.wipe(node)
         self.joined.add(node)
-        c.nodes[node].old |= self.plan.old_newcomers and not self._alive(node)
         self._boot(node)
         c.change(c.leader(), "add", node, bool(fault.other & 1 << 19))
 
@@ -444,7 +442,6 @@ class Run:
             return
         c.kill(node)
         c.wipe(node)
-        c.nodes[node].old |= self.plan.old_newcomers
         self.wiped = node
         self._boot_in(node, fault.for_ms)
         c.at((fault.for_ms + 1) * MS, self._retry_replace)
@@ -604,7 +601,6 @@ class Run:
             self._settle()
             nodes = sorted(self._members())
             last = [c.put(i, b"last%d" % i, b"last%d.%d" % (i, again)) for i in nodes]
-            last += [c.rise(i) for i in nodes if self.plan.rise_percent]
             if c.run_until(c.settled, CONVERGE_US) and all(x.status == history.OK for x in last):
                 break
         else:

@@ -10,7 +10,7 @@ from dengine._core.store.command cimport encode_delete, encode_delete_if, encode
 from dengine._core.store.kv cimport KV, Lookup
 from dengine._core.store.results cimport Results
 from dengine._core.store.state cimport ReplicatedState
-from dengine._core.store.versions cimport MAX_VERSION
+from dengine._core.store.versions cimport LIVE_VERSION
 from dengine._core.store.writes cimport Writes
 
 
@@ -24,7 +24,7 @@ cdef class Slices:
         self.kv = KV()
         self.kv.seed[0], self.kv.seed[1] = 1, 2
         self.state = ReplicatedState(self.kv, Writes(1, 1, 1, 0, True))
-        self.state.cluster_version = MAX_VERSION
+        self.state.cluster_version = LIVE_VERSION
         self.results = Results()
 
     def apply(self, commands, bint at_once=True):

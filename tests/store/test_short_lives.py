@@ -7,7 +7,6 @@ import pytest
 
 import dengine
 from dengine import config
-from dengine._core.node.status import HIGHEST_VERSION
 from dengine._node.datadir import Directory
 from tests.support.cluster import Cluster
 
@@ -34,14 +33,6 @@ def test_short_runs_compact_the_log(tmp_path, run):
     for n in range(24):  # 45 MiB of writes to 7.5 MiB of data; two runs fill a segment
         run(tmp_path, {f"{n % 4}/{i}": os.urandom(16 << 10) for i in range(120)})
     assert sum(file.stat().st_size for file in tmp_path.glob("log/*.seg")) <= 32 << 20
-
-
-def test_a_new_engine_starts_at_the_highest_cluster_version(tmp_path):
-    async def level():
-        async with dengine.Engine.open(tmp_path) as engine:
-            return engine.status()["level"]
-
-    assert asyncio.run(level()) == HIGHEST_VERSION
 
 
 def test_a_forming_cluster_accepts_a_large_batch(tmp_path):

@@ -26,8 +26,7 @@ cdef enum:
     MAX_VALUE = 16 << 20        # bytes; a value is replicated and applied in one piece
     MAX_BATCH = MAX_VALUE + (128 << 10)     # encoded size: 16 MiB of data in up to 10,000 changes
     MAX_COMMAND = MAX_VALUE + (512 << 10)   # the largest batch plus transaction conditions
-    V2_MAX_VALUE = 1 << 20      # the limits before cluster version 3
-    V2_MAX_COMMAND = MAX_KEY + V2_MAX_VALUE + 256
+    LARGE_COMMAND = MAX_KEY + (1 << 20) + 256   # above a 1 MiB value, a write must ask for room
     RECORD_HEADER = 32          # bytes before the payload of a record
     MAX_RECORD = RECORD_HEADER + MAX_COMMAND
     PAGE = 4096                 # headers, watermarks and meta slots each have their own page
@@ -70,7 +69,7 @@ cpdef enum Status:              # result of a request; see dengine/_model/outcom
     KEYS_FULL = 9               # too many Idempotency-Keys are stored: not applied
     OVERLOADED = 10             # too many pending requests: not started
     NO_MEMORY = 11              # not enough memory for the write: never proposed
-    NOT_UPGRADED = 12           # some nodes are too old or unreachable: never proposed
+    NOT_UPGRADED = 12           # only from nodes of 0.9 below cluster version 5: never proposed
     LEASE_GONE = 13             # a put on an expired or revoked lease: not applied
     TOO_MUCH = 14               # a transaction touches too many keys: not applied
     NO_NUMBER = 15              # an increment of a non-numeric value: not applied
@@ -127,7 +126,6 @@ cdef class Waiter:
     cdef bint can_fail_over             # its caller can go to another node; see Core.unavailable
     cdef uint8_t op                     # store/command.Op; GET for a read
     cdef uint8_t policy                 # Policy, for a read
-    cdef uint8_t min_version            # the cluster version that a write requires
     cdef uint32_t others                # number of additional reads batched into this one
     cdef bytes key                      # key of a read; for a RENEWAL, the u64 lease ids
     cdef bytes command                  # encoded write (store/command), session fields zero

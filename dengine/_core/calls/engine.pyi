@@ -13,12 +13,6 @@ Consistency = Literal["linearizable", "lease", "eventual"]
 write_expires_ms: ContextVar[int]
 """The deadline of this task's writes with an Idempotency-Key, in replicated time; 0 for none."""
 
-def upgrade_cluster(engine: EngineBase, timeout: float | None = None) -> asyncio.Future[int]:
-    """Raise the cluster version to the highest that this release supports. Return a future.
-
-    Raises `RequestError` naming the nodes that block the upgrade, and the errors of `put`.
-    """
-
 class EngineBase:
     """Base class of `Engine` with its key-value calls, usable from any event loop and thread.
 

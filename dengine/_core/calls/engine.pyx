@@ -15,11 +15,9 @@ from dengine._core.calls.arguments cimport microseconds, parse_policy
 from dengine._core.calls.future cimport done_future, pending_future
 from dengine._core.calls.writes cimport check_fork
 from dengine._core.node.queue cimport Queue, newest
-from dengine._core.store.command cimport (DELETE, DELETE_IF, GET, TXN, UPGRADE, encode_upgrade,
-                                          has_key, text)
+from dengine._core.store.command cimport DELETE, DELETE_IF, GET, TXN, has_key, text
 from dengine._core.store.kv cimport KV, Lookup, Pin, value_of
 from dengine._core.store.txn cimport evaluate, is_read_only
-from dengine._core.store.versions cimport LARGE_COMMANDS_VERSION
 
 from dengine._core.base.interfaces import Status
 from dengine._core.calls.future import run_callbacks
@@ -388,11 +386,8 @@ cdef class EngineBase(WriteCalls):
         call.argument = write.result
         return self.begin(call, timeout)
 
-    cdef bint allows_large_batch(self) except -1:
-        self.check()
-        # A cluster that is still forming will start at the highest version.
-        return (self.core.state.cluster_version >= LARGE_COMMANDS_VERSION
-                or self.core.state.applied == 0)
+    cdef int check_open(self) except -1:
+        return self.check()
 
     def entry(self, key, *, consistency=None, timeout=None):
         return self.read(text(key), None, True, consistency, timeout)
@@ -453,8 +448,3 @@ cdef class EngineBase(WriteCalls):
         cdef const Item *item = self.core.kv.get(PyBytes_AS_STRING(k),
                                                  <uint32_t>PyBytes_GET_SIZE(k))
         return default if item == NULL else value_of(item)
-
-
-def upgrade_cluster(EngineBase engine not None, timeout=None):
-    """Raise the cluster version to the highest that this release supports. Return a future."""
-    return engine.write(UPGRADE, encode_upgrade(), timeout)

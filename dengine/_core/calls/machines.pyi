@@ -65,6 +65,3 @@ def members(driver: Driver) -> list[int]:
 
 def voters(driver: Driver) -> dict[int, bool]:
     """Map each voter's ID to whether this node is connected to it."""
-
-def has_locks(driver: Driver) -> bool:
-    """Return whether any lock is held."""

@@ -160,8 +160,3 @@ def voters(Driver driver not None) -> dict[int, bool]:
     cdef int i
     return {driver.core.members.id[i]: bool(driver.core.contacts[i].up)
             for i in range(driver.core.members.count) if driver.core.members.flags[i] & VOTER}
-
-
-def has_locks(Driver driver not None) -> bool:
-    """Return whether any lock is held."""
-    return driver.core.state.leases.locks != 0

@@ -49,8 +49,5 @@ class LocalStore:
     def _after_fork(self) -> None:
         """Make every call raise `ForkedError`. Called in the child process after a fork."""
 
-def upgrade_cluster(store: LocalStore) -> None:
-    """Raise the store's cluster version to the highest that this release supports."""
-
 def as_bytes(x: object) -> bytes:
     """Convert a key or value to bytes. Raise TypeError unless it is bytes-like or str."""

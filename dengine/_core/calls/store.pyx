@@ -11,12 +11,10 @@ from dengine._core.base.interfaces cimport (CONFLICT, DISK_FIRST, OK, STOPPED, I
                                             unlikely)
 from dengine._core.calls.arguments cimport check_read, microseconds
 from dengine._core.calls.writes cimport check_fork
-from dengine._core.store.command cimport (DELETE, DELETE_IF, PUT, TXN, UPGRADE, encode_put,
-                                          encode_upgrade, only_deletes, text)
+from dengine._core.store.command cimport DELETE, DELETE_IF, PUT, TXN, encode_put, only_deletes, text
 from dengine._core.store.kv cimport value_of
 from dengine._core.store.tree cimport is_trim_due
 from dengine._core.store.txn cimport evaluate, is_read_only
-from dengine._core.store.versions cimport LARGE_COMMANDS_VERSION
 
 import time
 
@@ -204,9 +202,8 @@ cdef class LocalStore(WriteCalls):
             return call.outcome.status == OK
         return call.outcome.revision
 
-    cdef bint allows_large_batch(self) except -1:
-        check_usable(self)
-        return self.core.state.cluster_version >= LARGE_COMMANDS_VERSION
+    cdef int check_open(self) except -1:
+        return check_usable(self)
 
     def _commit(self, write, timeout=None):
         """Apply a Write built by calls.writes, and return its result."""
@@ -487,11 +484,6 @@ cdef inline int check_usable(LocalStore store) except -1:
     if unlikely(not store.usable or store.core.failed is not None or store.core.kv.torn):
         store.raise_unusable()
     return 0
-
-
-def upgrade_cluster(LocalStore store not None):
-    """Raise the store's cluster version to the highest that this release supports."""
-    store.write(UPGRADE, encode_upgrade())
 
 
 def as_bytes(x):

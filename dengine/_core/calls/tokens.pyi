@@ -19,7 +19,7 @@ def replace(
 def swap(
     engine: EngineBase, name: bytes, before: bytes, record: bytes, *, timeout: float | None = None
 ) -> Future[int]:
-    """Replace a token if its record is still `before`. Needs cluster version 3.
+    """Replace a token if its record is still `before`.
 
     Resolves to 0, to NOT_FOUND, or to NAME_EXISTS if the record has changed.
     """

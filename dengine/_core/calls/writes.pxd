@@ -14,11 +14,11 @@ cdef inline int check_fork() except -1:
 
 
 cdef class WriteCalls:
-    # A subclass implements `send`, `allows_large_batch` and `_commit(write, timeout)`.
+    # A subclass implements `send`, `check_open` and `_commit(write, timeout)`.
     cdef bint blocking          # writes return their results instead of futures
 
     # Submit a command that is not a transaction. The result is whether a deleted key existed, or
     # else the new revision. `key` and `revision` are the condition, if the command has one.
     cdef object send(self, uint8_t op, bytes command, bytes key, object revision, object timeout)
     cdef object send_put(self, bytes key, bytes value, object timeout)
-    cdef bint allows_large_batch(self) except -1        # raises if the store is not open
+    cdef int check_open(self) except -1

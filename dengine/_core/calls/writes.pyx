@@ -71,7 +71,7 @@ cdef class WriteCalls:
 
     def batch(self, *, if_revisions=None, fence=None, timeout=None):
         cdef BaseBatch b = Batch.__new__(Batch) if self.blocking else AsyncBatch.__new__(AsyncBatch)
-        b.large = self.allows_large_batch()
+        self.check_open()
         b.calls = self
         b.timeout = timeout
         b.if_revisions = if_revisions
@@ -85,7 +85,7 @@ cdef class WriteCalls:
     cdef object send(self, uint8_t op, bytes command, bytes key, object revision, object timeout):
         raise NotImplementedError
 
-    cdef bint allows_large_batch(self) except -1:
+    cdef int check_open(self) except -1:
         raise NotImplementedError
 
 

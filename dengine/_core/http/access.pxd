@@ -30,7 +30,6 @@ cdef class Caller:
     # Check the permission for every key attached to the lease, in the locally applied state.
     cpdef bint may_lease(self, uint8_t permission, uint64_t id) except -1
     # For writes that may name leases; see access.pyi.
-    cpdef bint must_catch_up(self, bytes command) except -1
     cpdef uint64_t denied_lease(self, bytes command) except? 0
     cpdef bytes restrict(self, bytes command)
     # Return the detail of the 403 for a single-key request, or None if it is allowed. `lock` is

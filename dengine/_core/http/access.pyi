@@ -34,17 +34,16 @@ class Caller:
         """Return whether the caller has the permission on every key attached to the lease,
         according to the locally applied state."""
 
-    def must_catch_up(self, command: bytes) -> bool:
-        """Return whether the next two methods need a linearizable read before them."""
-
     def denied_lease(self, command: bytes) -> int:
-        """Return a lease that the command names and the caller may not use, or 0."""
+        """Return a lease that the command names and the caller may not use, or 0.
+
+        This node may lag, so a denial counts only after a linearizable read.
+        """
 
     def restrict(self, command: bytes) -> bytes:
         """Return the command to submit, directly after `denied_lease` has found none.
 
-        From cluster version 4, it fails if one of its leases has a forbidden key when it is
-        applied. Below that, it can use only the leases that exist now.
+        It fails if one of its leases has a forbidden key when it is applied.
         """
 
     def denial_message(self, permission: int, what: str) -> str:

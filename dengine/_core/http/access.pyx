@@ -19,8 +19,7 @@ from ipaddress import ip_address
 cimport cython
 
 from dengine._core.http.response cimport BAD_HOST, BAD_ORIGIN, NONE
-from dengine._core.store.scope cimport is_within, leases_in, with_scope, without_unknown_leases
-from dengine._core.store.versions cimport LEASE_SCOPE_VERSION
+from dengine._core.store.scope cimport is_within, leases_in, with_scope
 
 from dengine._model.names import WAITERS
 from dengine._model.outcomes import OUTCOMES
@@ -73,12 +72,6 @@ cdef class Caller:
             self.permissions & permission and self.driver is not None
             and is_within(self.driver.core.state.leases, id, self.prefixes))
 
-    cpdef bint must_catch_up(self, bytes command) except -1:
-        if not leases_to_check(self, command):
-            return False
-        return (self.driver.core.state.cluster_version < LEASE_SCOPE_VERSION
-                or self.denied_lease(command) != 0)
-
     cpdef uint64_t denied_lease(self, bytes command) except? 0:
         for id in leases_to_check(self, command):
             if not self.may_lease(WRITE, id):
@@ -86,11 +79,7 @@ cdef class Caller:
         return 0
 
     cpdef bytes restrict(self, bytes command):
-        if not leases_to_check(self, command):
-            return command
-        if self.driver.core.state.cluster_version >= LEASE_SCOPE_VERSION:
-            return with_scope(command, self.prefixes)
-        return without_unknown_leases(command, self.driver.core.state.leases)
+        return with_scope(command, self.prefixes) if leases_to_check(self, command) else command
 
     cdef str denial(self, uint8_t permission, bytes key, bytes lock):
         if not self.may(permission, key):
@@ -113,7 +102,7 @@ cdef object leases_to_check(Caller caller, bytes command):
         return ()
     if caller.driver is None:
         raise InvariantError("the caller was not authenticated by this node")
-    return set(leases_in(command).values())
+    return leases_in(command)
 
 
 def quoted(bytes key not None) -> str:

@@ -725,7 +725,7 @@ cdef class Connection(RequestSink):
         cdef size_t before = self.server.out.size
         cdef CatchUp read
         cdef bytes command
-        if not caught_up and slot.caller.must_catch_up(slot.command):
+        if not caught_up and slot.caller.denied_lease(slot.command):
             read = CatchUp.__new__(CatchUp)
             read.slot = slot
             read.key = slot.key

@@ -19,7 +19,7 @@ from dengine._core.store.command cimport (BATCH, COMPACT, GRANT, LOCK, MACHINE_C
                                           REGISTER, REVOKE, TOKEN, TXN, UPGRADE, Command,
                                           command_decode, jump_decode, renewal_decode,
                                           switch_decode, take_change, tick_decode)
-from dengine._core.store.versions cimport MAX_VERSION
+from dengine._core.store.versions cimport LIVE_VERSION
 
 from os import fsdecode
 
@@ -268,7 +268,7 @@ cdef int payload_fault(const char *record) noexcept nogil:
     cdef uint32_t version
     if is_switch(r.kind):
         return switch_decode(record + RECORD_HEADER, n, &version) or (
-            NEWER_FORMAT if version > MAX_VERSION else 0)
+            NEWER_FORMAT if version > LIVE_VERSION else 0)
     if r.kind == ENTRY_TICK:
         return tick_decode(record + RECORD_HEADER, n, &clock, &horizon)
     if r.kind == ENTRY_RENEWAL:

@@ -2,7 +2,7 @@
 #
 # The only logic here is whether the node can serve, and which reads can be served from its memory.
 # Requests, Membership and Snapshots operate on the components, and the Driver calls them.
-from libc.stdint cimport uint8_t, uint64_t
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS, Io
 from dengine._core.disk.hard_state cimport Meta
@@ -35,7 +35,6 @@ ctypedef struct Contact:        # a peer's connection state and handshake fields
     uint64_t nonce              # identifies its process
     Start displaced             # the member's latest, if another directory has taken its slot
     uint64_t config             # index of the latest configuration that it claims to be in
-    uint64_t max_version        # highest cluster version that it supports
     bint knows_this_node        # see Membership.knows
     bint removal_sent           # it has been notified of its removal
     uint64_t number             # incremented for each main connection
@@ -77,7 +76,7 @@ cdef class Core:
     cdef uint64_t current_us                # it has applied all that a leader had committed by then
     cdef uint64_t target                    # the commit index that a leader had at target_us
     cdef uint64_t target_us
-    cdef str upgrade_error                  # why an operation was last refused with NOT_UPGRADED
+    cdef uint32_t live_version              # LIVE_VERSION, unless a test imitates an old cluster
     # For a follower with a full disk: the leader's commit index, the time since which it has been
     # stuck below the leader's last index, and the size of the entries most recently dropped.
     cdef uint64_t stalled_commit
@@ -87,6 +86,7 @@ cdef class Core:
 
     # Set `unavailable`. Return whether the node has just become unavailable.
     cdef bint update_availability(self, uint64_t now_us) except -1
+    cdef bint has_old_version(self) noexcept            # it has yet to apply the switch entry
     cdef uint64_t election_us(self) noexcept        # the longest that a normal election takes
     # Return whether a value just read from kv satisfies the policy. If not, submit the read.
     # EVENTUAL: always. LEASE: on a leader with a valid lease that has committed its no-op and

@@ -3,7 +3,7 @@ from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memset
 
 from dengine._core.base.interfaces cimport (EVENTUAL, LEASE, LINEARIZABLE, NOT_PROPOSED,
-                                            NOT_UPGRADED, UNAVAILABLE, UNKNOWN, unlikely)
+                                            UNAVAILABLE, UNKNOWN, unlikely)
 from dengine._core.raft.members cimport slot_in
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.quorum cimport slot_of
@@ -12,9 +12,13 @@ from dengine._core.store.clock cimport TICK_US, Clock
 from dengine._core.store.leases cimport Leases, next_deadline_ms
 from dengine._core.store.published cimport Roots, end_write, store_release
 from dengine._core.store.tree cimport heap_end
+from dengine._core.store.versions cimport LIVE_VERSION
 
 cdef enum:
     MIN_ELECTION_US = 2000000   # short election timeouts do not make a busy machine any faster
+
+cdef str OLD_LEADER = ("its leader runs an earlier release at an old cluster version (run "
+                       "`dengine upgrade` against the leader)")
 
 
 cdef class Core:
@@ -27,7 +31,7 @@ cdef class Core:
         self.links = [None] * MAX_MEMBERS
         self.bulks = [None] * MAX_MEMBERS
         self.bulk_boxes = [Outbox() for _ in range(MAX_MEMBERS)]
-        self.upgrade_error = ""
+        self.live_version = LIVE_VERSION
         memset(self.contacts, 0, sizeof(self.contacts))
         memset(&self.members, 0, sizeof(self.members))
 
@@ -49,7 +53,8 @@ cdef class Core:
         if self.raft.diverged:
             self.unavailable = "its log has diverged from the leader's"
         elif now_us <= self.current_us + self.election_us():
-            self.unavailable = None
+            # A leader of this release would have appended the switch before the registration.
+            self.unavailable = OLD_LEADER if self.has_old_version() and self.writes.ready else None
         elif now_us > contact_us + self.raft.opt.timeout_us:
             self.unavailable = ("it has no leader" if self.raft.config_index
                                 else "it has no leader and is not yet a member of a cluster")
@@ -62,6 +67,9 @@ cdef class Core:
         else:
             self.unavailable = "it is behind the leader"
         return was_available and self.unavailable is not None
+
+    cdef bint has_old_version(self) noexcept:
+        return unlikely(self.state.cluster_version < self.live_version)
 
     cdef uint64_t election_us(self) noexcept:
         return max(<uint64_t>MIN_ELECTION_US, 2 * self.raft.opt.timeout_us)     # one split vote
@@ -104,7 +112,7 @@ cdef class Core:
             return "the disk filled up before the write was confirmed"
         if (status == NOT_PROPOSED or status == UNAVAILABLE) and self.unavailable is not None:
             return f"this node is unavailable because {self.unavailable}"
-        return self.upgrade_error if status == NOT_UPGRADED else ""
+        return ""
 
     cdef int slot_by_id(self, uint64_t node) noexcept:
         return slot_in(&self.members, node)

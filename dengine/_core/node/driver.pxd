@@ -58,7 +58,6 @@ cdef class Driver:
     cdef public object on_role              # called when role, term or leader changes, or None
     cdef uint64_t committed                 # commit index at startup
     cdef uint64_t seen_term, seen_leader
-    cdef uint32_t seen_version
     cdef uint8_t seen_role
     cdef readonly uint64_t steps            # statistics
     cdef Stopwatch stopwatch
@@ -84,7 +83,7 @@ cdef class Driver:
     cdef int tick_if_due(self, uint64_t now_us) except -1
     cdef int take_requests(self, uint64_t now_us) except -1
     cdef bint process_ready(self, uint64_t now_us) except -1
-    cdef int on_cluster_version(self) except -1
+    cdef int report_switch(self) except -1
     cdef int snapshot_if_due(self, uint64_t now_us) except -1
     cdef bint release_reads(self) except -1
     cdef bint has_deferred_work(self, uint64_t now_us) noexcept

@@ -17,8 +17,8 @@ from dengine._core.base.stopwatch cimport start_stopwatch, stop_stopwatch
 from dengine._core.disk.budget cimport is_due
 from dengine._core.disk.jobs cimport ENOTRECOVERABLE, fail, load_acquire, store_release
 from dengine._core.disk.preallocation cimport FULL_RETRY_US, is_shortage
-from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, Record,
-                                        records_check)
+from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, ENTRY_SWITCH5,
+                                        Record, records_check)
 from dengine._core.disk.segments cimport count_read_ahead
 from dengine._core.disk.worker cimport has_finished_job
 from dengine._core.node.queue cimport push
@@ -30,10 +30,11 @@ from dengine._core.raft.raft cimport Raft
 from dengine._core.raft.wire cimport FRAME_ENTRIES, Outbox
 from dengine._core.snapshot.checkpoint cimport may_be_due, track_size
 from dengine._core.snapshot.transfer cimport TRANSFER
-from dengine._core.store.command cimport BATCH, encode_jump
+from dengine._core.store.command cimport BATCH, encode_jump, encode_switch
 from dengine._core.store.machine_log cimport MAX_BACKLOG_BYTES
 from dengine._core.store.published cimport hold_readers
 from dengine._core.store.state cimport JUMP, ReplicatedState
+from dengine._core.store.versions cimport LIVE_VERSION
 
 from dengine.errors import Error, InvariantError, StorageError, out_of_memory
 
@@ -45,6 +46,7 @@ cdef extern from "Python.h":
 cdef enum:
     PIECES = 8                  # maximum borrowed buffers in one append frame
     APPLY_RUN = 64 << 10        # bytes of records applied between clock checks
+    FIRST_SWITCH_INDEX = 2      # in a new cluster, right after its configuration
     MAX_WARNINGS = 100          # maximum unread warnings
     MAX_STALL = 8               # election timeouts; a leader then steps down in any case
     MAX_LAG = 3                 # election timeouts; followers that took longer were probably away
@@ -113,8 +115,8 @@ cdef class Driver:
                 self.take_requests(now)         # 3
                 more = self.process_ready(now)  # 4
                 more |= self.apply()            # 5
-                if unlikely(core.state.cluster_version != self.seen_version):
-                    self.on_cluster_version()
+                if unlikely(core.state.switched_at):
+                    self.report_switch()
                 track_size(core.checkpoint, live_bytes(core), core.state.applied, now)
                 if unlikely(may_need_snapshot(core, now)):
                     self.snapshot_if_due(now)
@@ -181,10 +183,15 @@ cdef class Driver:
         # a follower's acknowledgement. It should not wait for the next step.
         return self.ready(now_us)
 
-    cdef int on_cluster_version(self) except -1:
-        """Disconnect the peers that are too old for a new cluster version."""
-        self.seen_version = self.core.state.cluster_version
-        return self.membership.disconnect_outdated()
+    cdef int report_switch(self) except -1:
+        """Report a switch entry, unless it was replayed or is that of a new cluster."""
+        cdef ReplicatedState state = self.core.state
+        if state.switched_at > max(self.core.checkpoint.replayed, <uint64_t>FIRST_SWITCH_INDEX):
+            self.core.warnings.append(
+                f"the cluster version was raised to {state.cluster_version}, so releases before "
+                "0.6 can no longer open this data")
+        state.switched_at = 0
+        return 0
 
     cdef int snapshot_if_due(self, uint64_t now_us) except -1:
         cdef Core core = self.core
@@ -241,7 +248,7 @@ cdef class Driver:
             return self.snapshots.append_noop()
         if self.core.prealloc.full:             # it would drop the entry, and ask again for ever
             return 0
-        return self.requests.register(now_us)   # leaders of all releases append a duplicate
+        return self.requests.register(now_us)   # the leader appends a duplicate
 
     @cython.final
     cdef inline int deliver_results(self) except -1:
@@ -442,7 +449,6 @@ cdef class Driver:
                 or not core.log.retract()):
             return 0
         core.raft.retract(core.log.last)
-        self.requests.cluster_version.proposed_term = 0
         return core.writes.expire(UINT64_MAX, NO_SPACE, core.results)
 
     cdef int stop(self, object error) except -1:
@@ -564,7 +570,11 @@ cdef class Driver:
                 or (raft.save and core.flusher.has_slots(2) and not stuck))
 
     cdef int begin_term(self) except -1:
-        """Append the term's no-op, preceded by the initial configuration during bootstrap."""
+        """Append the term's no-op, preceded by the initial configuration during bootstrap.
+
+        Below the live cluster version, a switch entry comes first too, so that all that this leader
+        appends is applied at that version. If the log already has one, it changes nothing.
+        """
         cdef Core core = self.core
         cdef bytes payload
         cdef uint64_t index, n = 1
@@ -573,7 +583,11 @@ cdef class Driver:
             payload = encode_members(&core.members)
             index = core.log.append(core.raft.term, ENTRY_CONFIG, payload, len(payload))
             self.membership.adopt(ConfigEntry(index, payload))
-            n += 1 + self.requests.cluster_version.form()   # this entry, and any version switch
+            n += 1
+        if core.has_old_version():
+            payload = encode_switch(LIVE_VERSION)
+            core.log.append(core.raft.term, ENTRY_SWITCH5, payload, len(payload))
+            n += 1
         payload = encode_jump(JUMP) if core.raft.elected_by_all else b""
         core.log.append(core.raft.term, ENTRY_NOOP, payload, len(payload))
         return core.raft.term_begun(n)

@@ -18,7 +18,7 @@ cdef int hello(Driver driver, uint64_t to, Hello *out) noexcept     # fill in th
 cdef int slot_for(Driver driver, const Hello *h) except -2      # -1: unknown node
 cdef bint is_removed(Driver driver, int slot, const Hello *h) noexcept
 cdef bint is_outdated(Driver driver, int slot, const Hello *h) noexcept
-cdef bint is_too_old(Driver driver, const Hello *h) noexcept
+cdef bint is_too_old(const Hello *h) noexcept
 cdef bint is_duplicate(Driver driver, int slot, const Hello *h) noexcept
 # Handle a BYE frame and return the reason to log. `node` and `incarnation` are those of the frame's
 # connection, or 0 if it has not told them. Stops this node if its directory is reported as

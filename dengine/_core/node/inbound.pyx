@@ -8,35 +8,31 @@ from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from dengine._core.base.fields cimport Reader, padded, read_from, take_bytes, take_u32, take_u64
-from dengine._core.base.interfaces cimport (KEYS_FULL, NOT_UPGRADED, NO_SPACE, OK, PAGE,
-                                            RECORD_HEADER, V2_MAX_COMMAND, Waiter, unlikely)
+from dengine._core.base.interfaces cimport (KEYS_FULL, NO_SPACE, OK, PAGE, RECORD_HEADER, Waiter,
+                                            unlikely)
 from dengine._core.base.invariant cimport invariant
 from dengine._core.disk.log cimport SMALL, space_for
 from dengine._core.disk.record cimport ENTRY_CONFIG, Record, record_check
-from dengine._core.node.cluster_version cimport WAITING, version_in
 from dengine._core.node.core cimport Contact, Core, Start
 from dengine._core.node.queue cimport oldest
 from dengine._core.node.reads cimport TICKET_BITS
-from dengine._core.node.requests cimport RETRY_DELAY_US, has_piled_up, is_delete
+from dengine._core.node.requests cimport RETRY_DELAY_US, WAITING, has_piled_up, is_delete
 from dengine._core.raft.members cimport VOTER, ConfigEntry
 from dengine._core.raft.messages cimport DIVERGED, LEADER, REJECTED, RUNS, TERM_MAX, Message, Run
 from dengine._core.raft.progress cimport SNAPSHOT
 from dengine._core.raft.quorum cimport Config, config_from, quorum_has, slot_bit
 from dengine._core.raft.raft cimport NO_CUT
-from dengine._core.raft.wire cimport (DISK_FULL, FRAME_APPEND, FRAME_DURABLE,
-                                      FRAME_FETCH, FRAME_FORWARD, FRAME_GRANTED, FRAME_HEARD,
-                                      FRAME_HELD, FRAME_HELLO, FRAME_NAMED, FRAME_OFFER,
-                                      FRAME_PIECE, FRAME_PING, FRAME_READ, FRAME_REFUSED,
-                                      FRAME_RENEW, FRAME_RISE, FRAME_TIMEOUT_NOW, FRAME_VOTE,
+from dengine._core.raft.wire cimport (DISK_FULL, FRAME_APPEND, FRAME_DURABLE, FRAME_FETCH,
+                                      FRAME_FORWARD, FRAME_GRANTED, FRAME_HEARD, FRAME_HELLO,
+                                      FRAME_NAMED, FRAME_OFFER, FRAME_PIECE, FRAME_PING, FRAME_READ,
+                                      FRAME_REFUSED, FRAME_RENEW, FRAME_TIMEOUT_NOW, FRAME_VOTE,
                                       KNOWN, LEASE_READ, OUTDATED, PIPELINED, PROTOCOL, RECEIVING,
                                       REMOVED, TABLE_FULL, Outbox, PieceFields, append_decode,
                                       message_decode, piece_decode)
 from dengine._core.snapshot.transfer cimport Offer
-from dengine._core.store.command cimport (REGISTER, Command, command_decode, has_key, min_version,
-                                          only_deletes)
+from dengine._core.store.command cimport REGISTER, Command, command_decode, has_key, only_deletes
 from dengine._core.store.sessions cimport PENDING
-from dengine._core.store.versions cimport (LARGE_COMMANDS_VERSION, LEADER_ADMITS_KEYS_VERSION,
-                                           MAX_VERSION)
+from dengine._core.store.versions cimport LIVE_VERSION
 
 from dengine.errors import InvariantError, RemovedError
 
@@ -53,7 +49,7 @@ cdef int hello(Driver driver, uint64_t to, Hello *out) noexcept:
     out.start = core.meta.start
     out.nonce = core.writes.nonce
     out.config = driver.membership.own_config
-    out.max_version = MAX_VERSION
+    out.max_version = LIVE_VERSION
     out.bulk = False
     return 0
 
@@ -84,9 +80,9 @@ cdef bint is_outdated(Driver driver, int slot, const Hello *h) noexcept:
         h.start < latest.number or (h.start == latest.number and h.nonce != latest.nonce))
 
 
-cdef bint is_too_old(Driver driver, const Hello *h) noexcept:
-    """Return whether the sender's release does not support the current cluster version."""
-    return h.max_version < driver.core.state.cluster_version
+cdef bint is_too_old(const Hello *h) noexcept:
+    """Return whether the sender's release does not support the live cluster version."""
+    return h.max_version < LIVE_VERSION
 
 
 cdef bint is_duplicate(Driver driver, int slot, const Hello *h) noexcept:
@@ -142,7 +138,6 @@ cdef int link_up(Driver driver, int slot, Link link, const Hello *h) except -1:
     core.contacts[slot].start = h.start
     core.contacts[slot].nonce = h.nonce
     core.contacts[slot].config = h.config
-    core.contacts[slot].max_version = h.max_version
     core.contacts[slot].knows_this_node = False
     core.contacts[slot].removal_sent = False
     core.contacts[slot].number += 1
@@ -228,12 +223,6 @@ cdef object receive(Driver driver, int slot, const Frame *f):
             fault = "unexpected second handshake"
         elif f.kind == FRAME_NAMED:
             fault = on_named(driver, slot, f)
-        elif f.kind == FRAME_RISE and serves(driver, slot):
-            driver.requests.cluster_version.on_request(slot, f, now)
-        elif f.kind == FRAME_HELD and core.is_leader_link(slot):
-            fault = driver.requests.cluster_version.on_refusal(f)
-            if fault is None and version_in(f) > core.state.cluster_version:
-                driver.requests.refuse_version(version_in(f), NOT_UPGRADED)
         elif f.kind == FRAME_PING:
             if f.flags & RECEIVING and f.term == core.raft.term and driver.membership.counts(slot):
                 core.raft.in_contact(slot, now)
@@ -300,9 +289,6 @@ cdef object on_append(Driver driver, int slot, const Frame *f, uint64_t now):
         if record_check(at, left, m.index + 1 + i, term, crc):
             return f"record {m.index + 1 + i} does not continue the chain at {m.index + i}"
         r = <const Record *>at
-        if (unlikely(r.length > RECORD_HEADER + V2_MAX_COMMAND)
-                and core.contacts[slot].max_version < LARGE_COMMANDS_VERSION):
-            return f"record {r.index} is larger than the sender's version supports"
         if r.term != term or m.run_count == 0:
             if r.term > m.term or m.run_count == RUNS:
                 return "APPEND frame with invalid terms"
@@ -436,7 +422,6 @@ cdef object on_forward(Driver driver, int slot, const Frame *f, uint64_t now):
         size = take_u32(&r)
         command = take_bytes(&r, size)
         if command == NULL or command_decode(command, size, &c) or (
-                min_version(&c, size) > core.contacts[slot].max_version) or (
                 c.op != REGISTER and (c.session == 0 or c.sequence < c.floor
                                       or c.sequence - c.floor >= PENDING)):
             return "forwarded write is not a valid command"
@@ -493,9 +478,7 @@ cdef int append_forwarded(Driver driver, int slot, const Frame *f, int status, b
         command = take_bytes(&r, size)
         if status != OK or not (registers or driver.requests.has_space_for(command, size)):
             flags = DISK_FULL if status != WAITING and is_lasting(driver) else 0
-        # An older follower does not know TABLE_FULL, and learns of it by applying the entry.
-        elif (core.contacts[slot].max_version < LEADER_ADMITS_KEYS_VERSION
-              or (admitted := driver.requests.admit_key(command, size)) == OK):
+        elif (admitted := driver.requests.admit_key(command, size)) == OK:
             driver.requests.append(command, size)
             taken += 1
             continue

@@ -49,8 +49,6 @@ cdef class Membership:
     cdef int disconnect(self, int slot) except -1       # forget and close both connections
     # Allocate a slot for a non-member that reports a newer configuration. Return -1 if refused.
     cdef int admit(self, uint64_t node, uint64_t config) except? -1
-    # Disconnect peers that do not support the cluster version. They get the reason on reconnect.
-    cdef int disconnect_outdated(self) except -1
     cdef int announce_links(self, uint64_t now_us) except -1
     # Return whether this node is a leader that may append the next configuration.
     cdef bint may_change(self) noexcept

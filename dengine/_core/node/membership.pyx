@@ -200,14 +200,6 @@ cdef class Membership:
             bulk.close()
         return 0
 
-    cdef int disconnect_outdated(self) except -1:
-        cdef Core core = self.core
-        cdef int i
-        for i in range(core.members.count):
-            if core.contacts[i].up and core.contacts[i].max_version < core.state.cluster_version:
-                self.disconnect(i)
-        return 0
-
     cdef int unlink(self, int slot) except -1:
         cdef Core core = self.core
         core.links[slot] = None

@@ -110,7 +110,6 @@ cdef int open_log(Driver driver, bytes directory, list names, list snapshots,
     driver.requests.waiting_writes = setup.waiting_writes
     driver.requests.waiting_bytes = setup.waiting_bytes
     driver.requests.waiting_reads = setup.waiting_reads
-    driver.requests.cluster_version.first = setup.first_version
     driver.requests.retention_ms = setup.idempotency_retention_ms
     driver.requests.max_results = setup.idempotency_bytes // BYTES_PER_RESULT
     return open_state(driver, found, setup)

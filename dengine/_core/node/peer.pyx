@@ -13,7 +13,7 @@ from dengine._core.raft.wire cimport (FRAME_BYE, FRAME_CRC, FRAME_FETCH, FRAME_H
                                       FRAME_MAX, FRAME_OK, FRAME_PART, FRAME_PIECE, FRAME_PING,
                                       FRAME_UNKNOWN, OUTDATED, PROTOCOL, REMOVED, FrameHeader,
                                       Hello, Outbox, frame_check, hello_decode)
-from dengine._core.store.versions cimport MAX_VERSION
+from dengine._core.store.versions cimport LIVE_VERSION
 
 import socket
 
@@ -215,9 +215,9 @@ cdef class Peer(Link):
         if slot < 0:
             return (f"node id {h.node} is not a member of this cluster; run `dengine member add`, "
                     "or correct its node_id")
-        if inbound.is_too_old(self.driver, &h):
-            return (f"node {h.node} runs an older version of dengine that cannot read this "
-                    "cluster's data; upgrade it to the version of the other nodes and restart it")
+        if inbound.is_too_old(&h):
+            return (f"node {h.node} runs dengine 0.5 or earlier; stop all such nodes and upgrade "
+                    "them together, or upgrade the cluster to 0.9 first")
         if h.to != self.core.meta.state.node:
             return (f"node {h.node} expected node {h.to} at this address, but this is node "
                     f"{self.core.meta.state.node}; check the addresses in initial_cluster")
@@ -366,7 +366,7 @@ def encode_discovery(uint64_t node, uint64_t to):
     h.protocol = PROTOCOL
     h.node = node
     h.to = to
-    h.max_version = MAX_VERSION
+    h.max_version = LIVE_VERSION
     box.hello(&h)
     return PyBytes_FromStringAndSize(box.data, box.size)
 

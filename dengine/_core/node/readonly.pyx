@@ -12,7 +12,7 @@ from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
 from dengine._core.node.open cimport identify, open_meta, read_log
 from dengine._core.snapshot.file cimport TOKENS, SnapshotHeader, SnapshotWriter
-from dengine._core.snapshot.metadata cimport engine_encode, format_of
+from dengine._core.snapshot.metadata cimport engine_encode
 
 from os import fsencode
 
@@ -103,7 +103,6 @@ def save(Driver driver not None, bytes directory not None) -> None:
     cdef SnapshotWriter writer = SnapshotWriter()
     cdef SnapshotHeader h
     memset(&h, 0, sizeof(h))
-    h.format = format_of(core.state)
     h.cluster = core.meta.state.cluster
     h.incarnation = core.meta.state.incarnation
     h.index = core.log.last

@@ -2,10 +2,9 @@
 # need a read index. Also registers the session that writes require.
 #
 # store/writes.pxd tracks writes after they are sent, and reads.pxd tracks pending reads.
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Waiter
-from dengine._core.node.cluster_version cimport ClusterVersion
 from dengine._core.node.core cimport Core
 from dengine._core.node.deadlines cimport Deadlines
 from dengine._core.node.queue cimport Queue
@@ -15,6 +14,7 @@ from dengine._core.raft.raft cimport Grant
 
 cdef enum:
     RETRY_DELAY_US = 10000      # delay before retrying after the leader refused a request
+    WAITING = 255               # instead of a Status: the write must wait
 
 # Layout of a ticket passed to Raft: u8 slot, u16 connection number, u40 the requester's ticket.
 cdef enum:
@@ -30,9 +30,8 @@ cdef bint is_delete(Waiter waiter) except -1
 cdef class Requests:
     cdef Core core
     cdef Queue inbox                        # any thread may push
-    # Writes that wait for a leader, a session, free space or a higher cluster version, in order.
+    # Writes that wait for a leader, a session or free space, in order.
     cdef Queue backlog
-    cdef readonly ClusterVersion cluster_version
     cdef readonly Deadlines deadlines
     cdef size_t backlog_bytes               # total size of the commands in the backlog
     cdef public size_t value_bytes          # maximum value size
@@ -72,13 +71,10 @@ cdef class Requests:
     cdef bint grant_renewals(self) except -1
     cdef int register(self, uint64_t now_us) except -1          # this node's session
     cdef int drain(self, int status) except -1                  # fail all pending requests
-    # Refuse the writes in the backlog that need this cluster version or a higher one.
-    cdef int refuse_version(self, uint8_t version, int status) except -1
     # Return whether the members have room for a leader to append this command, ignoring its size.
     cdef bint has_space_for(self, const char *command, size_t n) noexcept
     # Return OK, WAITING or KEYS_FULL for a command that this leader is about to append.
     cdef int admit_key(self, const char *command, size_t n) noexcept
-    cdef uint64_t results_limit(self) noexcept      # `max_results`, within the cluster version's
     cdef int report_refused_key(self, uint64_t now_us) except -1
     cdef int refusal(self) noexcept         # the Status for a write that they have no room for
     # Return OK, WAITING or NO_SPACE for n bytes of deletes when the full log has no segment left.
@@ -105,7 +101,6 @@ cdef class Requests:
     cdef int check_space(self) except -1
     cdef bint fits(self, bytes command) except -1
     cdef int refuse(self, Waiter waiter, int status) except -1
-    cdef int request_version(self, uint64_t now_us) except -1
     cdef bint refuses_data(self) noexcept
     cdef int resend_if_needed(self, uint64_t link) except -1
     cdef Waiter take_next(self)

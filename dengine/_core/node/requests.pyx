@@ -2,18 +2,16 @@
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.ref cimport Py_DECREF, Py_INCREF, PyObject
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy
 
-from dengine._core.base.interfaces cimport (EVENTUAL, KEYS_FULL, LEASE, MALFORMED, MAX_COMMAND,
-                                            MAX_VALUE, NOT_PROPOSED, NOT_UPGRADED, NO_MEMORY,
+from dengine._core.base.interfaces cimport (EVENTUAL, KEYS_FULL, LARGE_COMMAND, LEASE, MALFORMED,
+                                            MAX_COMMAND, MAX_VALUE, NOT_PROPOSED, NO_MEMORY,
                                             NO_SPACE, OK, OVERLOADED, RENEWAL, TOO_LARGE,
-                                            UNAVAILABLE, UNKNOWN, V2_MAX_COMMAND, Outcome, likely,
-                                            unlikely)
+                                            UNAVAILABLE, UNKNOWN, Outcome, likely, unlikely)
 from dengine._core.base.memory cimport can_allocate
 from dengine._core.disk.log cimport SMALL, fits_in_active, has_file_for, space_for
 from dengine._core.disk.record cimport ENTRY_COMMAND, ENTRY_TICK
-from dengine._core.node.cluster_version cimport WAITING
 from dengine._core.node.queue cimport front, oldest, pop, push, queue_free
 from dengine._core.node.reads cimport TICKET_BITS
 from dengine._core.node.renewals cimport MAX_PENDING_IDS, RenewalRequest
@@ -21,13 +19,11 @@ from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.wire cimport (FRAME_ENTRIES, FRAME_FORWARD, FRAME_GRANTED, FRAME_READ,
                                       FRAME_RENEW, LEASE_READ, Outbox)
 from dengine._core.store.clock cimport MAX_TICK_US, Clock
-from dengine._core.store.command cimport (GET, LOCK, MACHINE_COMMAND, TOKEN, UPGRADE, Command,
-                                          carries_time, command_decode, encode_register,
-                                          encode_tick, has_key, min_version, only_deletes,
-                                          stamp_time)
+from dengine._core.store.command cimport (GET, MACHINE_COMMAND, TOKEN, Command, carries_time,
+                                          command_decode, encode_register, encode_tick, has_key,
+                                          only_deletes, stamp_time)
 from dengine._core.store.idempotency cimport V4_MAX_RESULTS, Idempotency
 from dengine._core.store.leases cimport next_deadline_ms
-from dengine._core.store.versions cimport LEADER_ADMITS_KEYS_VERSION, MAX_VERSION
 
 cdef enum:
     UNCOMMITTED_BYTES = 64 << 20    # twice what the writes in flight can take
@@ -53,7 +49,6 @@ cdef class Requests:
         self.renewals = Renewals()
         self.value_bytes = MAX_VALUE
         self.max_results = V4_MAX_RESULTS
-        self.cluster_version = ClusterVersion(core)
         self.deadlines = Deadlines(core)
 
     def __dealloc__(self):
@@ -90,9 +85,6 @@ cdef class Requests:
             self.register(now_us)
         if self.backlog.count or (core.writes.id and core.writes.next > core.writes.floor):
             self.propose_backlog(now_us)
-        if (unlikely(self.backlog.count)
-                and oldest(&self.backlog).min_version > core.state.cluster_version):
-            self.request_version(now_us)
         if core.reads.count:
             self.request_read_indexes(now_us)
         if unlikely(self.renewals.count) and self.has_renewals_due(now_us):
@@ -123,8 +115,8 @@ cdef class Requests:
             return self.core.results.add_status(waiter, NOT_PROPOSED)
         if unlikely(self.backlog.count >= self.waiting_writes
                     or self.backlog_bytes >= self.waiting_bytes
-                    or (n > V2_MAX_COMMAND and self.backlog_bytes       # keep space for small ones
-                        and self.backlog_bytes + n >= self.waiting_bytes - V2_MAX_COMMAND)):
+                    or (n > LARGE_COMMAND and self.backlog_bytes        # keep space for small ones
+                        and self.backlog_bytes + n >= self.waiting_bytes - LARGE_COMMAND)):
             return self.core.results.add_status(waiter, OVERLOADED)
         push(&self.backlog, waiter)
         self.backlog_bytes += n
@@ -158,7 +150,7 @@ cdef class Requests:
         return 0
 
     cdef inline int admit(self, Waiter waiter) noexcept:
-        """Validate a write and set the cluster version that it needs. Return OK or an error Status.
+        """Validate a write. Return OK or an error Status.
 
         Every write passes through here in its final encoding, and is checked with the same decoder
         that the leader and the state machine use. So no node can later refuse an appended entry.
@@ -170,15 +162,10 @@ cdef class Requests:
         if unlikely(c.value_size > self.value_bytes) and c.op != MACHINE_COMMAND and c.op != TOKEN:
             if not (c.keyed and c.in_session):      # the limit is not for attached processes
                 return TOO_LARGE
-        if unlikely(n > V2_MAX_COMMAND) and not (can_allocate(COPIES * n) and (
+        if unlikely(n > LARGE_COMMAND) and not (can_allocate(COPIES * n) and (
                 self.core.memory.fits(COPIES * n)
                 or only_deletes(PyBytes_AS_STRING(waiter.command), n, True))):
             return NO_MEMORY
-        waiter.min_version = MAX_VERSION if unlikely(c.op == UPGRADE) else min_version(&c, n)
-        if unlikely(c.op == LOCK) and waiter.min_version > self.core.state.cluster_version:
-            # Its callers have another way, so it must not end the chance of a rollback.
-            self.core.upgrade_error = "this requires cluster version 5; run `dengine upgrade`"
-            return NOT_UPGRADED
         return OK
 
     cdef int admit_key(self, const char *command, size_t n) noexcept:
@@ -189,7 +176,7 @@ cdef class Requests:
         """
         cdef Core core = self.core
         cdef Command c
-        if not has_key(command) or likely(core.state.idempotency.has_room(self.results_limit())):
+        if not has_key(command) or likely(core.state.idempotency.has_room(self.max_results)):
             return OK
         command_decode(command, n, &c)
         if core.state.idempotency.find(&c) != NULL:
@@ -199,38 +186,13 @@ cdef class Requests:
             return WAITING
         return KEYS_FULL
 
-    cdef uint64_t results_limit(self) noexcept:
-        if self.core.state.cluster_version < LEADER_ADMITS_KEYS_VERSION:
-            return min(self.max_results, <uint64_t>V4_MAX_RESULTS)
-        return self.max_results
-
     cdef int report_refused_key(self, uint64_t now_us) except -1:
         if now_us >= self.warn_due_us:
             self.warn_due_us = now_us + WARN_US
-            if self.core.state.cluster_version < LEADER_ADMITS_KEYS_VERSION:
-                remedy = "run `dengine upgrade`"
-            else:
-                remedy = "raise limits.idempotency_bytes"
             self.core.warnings.append(
                 "the table of idempotency results is full, so writes with a new Idempotency-Key "
-                f"are refused until older results expire; {remedy}, or write in batches")
-        return 0
-
-    cdef int request_version(self, uint64_t now_us) except -1:
-        """Request the cluster version that the oldest write needs. Later writes wait behind it."""
-        cdef uint8_t version = oldest(&self.backlog).min_version
-        cdef int status = self.cluster_version.request(version, self.leader_slot(now_us), now_us)
-        return 0 if status == WAITING else self.refuse_version(version, status)
-
-    cdef int refuse_version(self, uint8_t version, int status) except -1:
-        cdef Waiter waiter
-        cdef size_t _
-        for _ in range(self.backlog.count):
-            waiter = pop(&self.backlog)
-            if waiter.min_version >= version:
-                self.refuse(waiter, status)
-            else:
-                push(&self.backlog, waiter)
+                "are refused until older results expire; raise limits.idempotency_bytes, or write "
+                "in batches")
         return 0
 
     cdef int refuse(self, Waiter waiter, int status) except -1:
@@ -241,7 +203,6 @@ cdef class Requests:
     cdef bint has_next(self) noexcept:
         """Return whether the oldest write in the backlog may be sent to a leader."""
         return (self.backlog.count != 0 and self.core.writes.has_room()
-                and (<Waiter>front(&self.backlog)).min_version <= self.core.state.cluster_version
                 and may_send(self, front(&self.backlog)))
 
     cdef bint has_resend(self) noexcept:
@@ -317,7 +278,8 @@ cdef class Requests:
     cdef int drain(self, int status) except -1:
         """Fail all pending requests because the node has stopped."""
         cdef Core core = self.core
-        self.refuse_version(0, status)
+        while self.backlog.count:
+            self.refuse(pop(&self.backlog), status)
         while self.inbox.count:
             core.results.add_status(pop(&self.inbox), status)
         core.writes.expire(FOREVER, UNKNOWN, core.results)
@@ -354,7 +316,7 @@ cdef class Requests:
         """Return the replicated time at which a tick next has something to do."""
         cdef Idempotency results = self.core.state.idempotency
         cdef uint64_t lease_ms = next_deadline_ms(self.core.state.leases)
-        if self.renewals.count or not results.has_room(self.results_limit()):
+        if self.renewals.count or not results.has_room(self.max_results):
             return 0
         if results.count() == 0:
             return lease_ms
@@ -433,7 +395,7 @@ cdef class Requests:
             return False
         if core.raft.role == LEADER:
             return core.raft.accepts_writes(now_us)
-        return self.leader_slot(now_us) >= 0
+        return self.leader_slot(now_us) >= 0 and not core.has_old_version()
 
     cdef int leader_slot(self, uint64_t now_us) noexcept:
         return self.core.leader_slot() if now_us >= self.retry_at_us else -1
@@ -513,8 +475,8 @@ cdef class Requests:
         return self.refusal() if self.refuses_data() else WAITING
 
     cdef bint fits_budget(self, size_t n) noexcept:
-        return n <= V2_MAX_COMMAND or self.core.prealloc.can_afford(space_for(n),
-                                                                    self.core.log.segments.active())
+        return n <= LARGE_COMMAND or self.core.prealloc.can_afford(space_for(n),
+                                                                   self.core.log.segments.active())
 
     cdef int check_space_for_deletes(self, size_t n) except -1:
         cdef Core core = self.core

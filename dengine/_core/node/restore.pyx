@@ -21,7 +21,7 @@ from dengine._core.node.open cimport identify, open_meta, read_log
 from dengine._core.raft.members cimport (VOTER, VOTER_OLD, ConfigEntry, Members, encode_members,
                                          fill_member, members_decode)
 from dengine._core.snapshot.file cimport TOKENS, SnapshotHeader, SnapshotReader, SnapshotWriter
-from dengine._core.snapshot.metadata cimport engine_decode, engine_encode, format_of
+from dengine._core.snapshot.metadata cimport engine_decode, engine_encode
 from dengine._core.store.command cimport encode_jump
 from dengine._core.store.kv cimport KV
 from dengine._core.store.state cimport JUMP, ReplicatedState
@@ -112,7 +112,6 @@ cdef dict create_single_node(object files, object setup, ReplicatedState old, Sn
     m.count = 1
     m.min_timeout_ms = setup.min_timeout_ms
     config = ConfigEntry(1, encode_members(&m))
-    h.format = format_of(state)
     h.cluster = setup.cluster
     h.incarnation = setup.incarnation
     writer.open(io, directory + b"/snapshot", h, engine_encode(config, state),

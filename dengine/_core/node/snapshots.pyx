@@ -19,7 +19,7 @@ from dengine._core.raft.wire cimport (FRAME_FETCH, FRAME_OFFER, FRAME_PIECE, PIP
                                       PieceFields)
 from dengine._core.snapshot.file cimport CLIENTS, SNAPSHOT_ENGINE, TOKENS, SnapshotHeader
 from dengine._core.snapshot.leases cimport LEASE_BYTES
-from dengine._core.snapshot.metadata cimport engine_decode, engine_encode, format_of
+from dengine._core.snapshot.metadata cimport engine_decode, engine_encode
 from dengine._core.snapshot.transfer cimport Loader, Offer, Piece, Source
 from dengine._core.store.idempotency cimport Idempotency
 from dengine._core.store.kv cimport KV, DetachedKV, free_detached_kv
@@ -152,7 +152,6 @@ cdef class Snapshots:
                 and self.next_snapshot() + NEW_FILE > core.prealloc.budget.refresh()):
             return 0                            # obsolete files are still being deleted
         memset(&h, 0, sizeof(h))
-        h.format = format_of(core.state)
         h.cluster = core.meta.state.cluster
         h.incarnation = core.meta.state.incarnation
         h.index = index

@@ -3,7 +3,6 @@
 from dengine._core.node.driver import Driver
 from dengine._model.node_status import CoreStatus, DiskUsage, MemberStatus
 
-HIGHEST_VERSION: int
 IDEMPOTENCY_RESULT_BYTES: int
 
 def report(driver: Driver) -> CoreStatus:
@@ -13,6 +12,7 @@ def startup_summary(driver: Driver) -> str:
     """Return a one-line summary of the data found at startup. Warnings are in `core.warnings`."""
 
 def cluster_version(driver: Driver) -> int: ...
+def has_old_version(driver: Driver) -> bool: ...
 def has_replayed(driver: Driver) -> bool:
     """Return whether all entries known to be committed at startup have been applied."""
 

@@ -5,7 +5,6 @@ from dengine._core.base.histogram cimport Histogram, histogram_to_dict
 from dengine._core.base.interfaces cimport MEM_FIRST
 from dengine._core.disk.jobs cimport copy_acquire, load_acquire
 from dengine._core.disk.preallocation cimport Segment
-from dengine._core.node.cluster_version cimport describe_blocker
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
 from dengine._core.raft.members cimport OTHER_SELF, PROMOTING, VOTER, VOTER_OLD, Members, is_joint
@@ -18,7 +17,6 @@ from dengine._core.snapshot.file cimport SNAPSHOTS_KEPT
 from dengine._core.snapshot.transfer cimport Offer, Source
 from dengine._core.store.clock cimport Clock
 from dengine._core.store.idempotency cimport BYTES_PER_RESULT
-from dengine._core.store.versions cimport MAX_VERSION
 
 from dengine._core.disk.preallocation import segment_name
 from dengine._core.snapshot.file import snapshot_name
@@ -26,7 +24,6 @@ from dengine._core.snapshot.file import snapshot_name
 ROLES = ("follower", "precandidate", "candidate", "leader")
 MAX_TERM_STARTS = 100
 NEXT_TERM = 2 ** 63             # stands for a term that is higher than any so far
-HIGHEST_VERSION = MAX_VERSION
 IDEMPOTENCY_RESULT_BYTES = BYTES_PER_RESULT
 
 
@@ -37,7 +34,7 @@ def report(Driver driver not None) -> dict:
     cdef uint64_t now = core.io.now_us(core.io.ctx)
     cdef uint64_t until = core.raft.lease_until_us
     cdef bint mapped = core.log.segments.is_mapped()
-    cdef uint64_t results = driver.requests.results_limit()
+    cdef uint64_t results = driver.requests.max_results
     return {
         "node_id": core.meta.state.node,
         "cluster_id": f"{core.meta.state.cluster:016x}",
@@ -67,9 +64,7 @@ def report(Driver driver not None) -> dict:
         "formed": core.raft.config_index != 0,
         "diverged": core.raft.diverged,
         "level": core.state.cluster_version,
-        "level_kept_by": [] if core.state.cluster_version >= MAX_VERSION else [
-            {"id": node, "why": describe_blocker(why)}
-            for node, why in driver.requests.cluster_version.blockers(MAX_VERSION)],
+        "level_kept_by": [],                    # the commands of 0.9 require the field
         "lease_ms": (until - now) // 1000 if core.raft.role == LEADER and until > now else 0,
         "starts": starts(core),
         "incarnations": {core.members.id[i]: f"{core.members.incarnation[i]:016x}"
@@ -143,6 +138,11 @@ def startup_summary(Driver driver not None) -> str:
 def cluster_version(Driver driver not None) -> int:
     """Return the cluster version according to the entries applied on this node."""
     return driver.core.state.cluster_version
+
+
+def has_old_version(Driver driver not None) -> bool:
+    """Return whether this node has yet to apply the switch to the live cluster version."""
+    return driver.core.has_old_version()
 
 
 def has_replayed(Driver driver not None) -> bool:

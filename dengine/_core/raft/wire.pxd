@@ -30,8 +30,7 @@
 #    TIMEOUT_NOW  u64 last index, u64 last term. The leader gave up its lease: campaign now.
 #    NAMED     u64 updated value of the configuration index in HELLO             flags KNOWN
 #    RENEW     u64 ticket, then u64 lease ids. The response is GRANTED.
-#    RISE      request to raise the cluster version to `flags` (0 means 2)
-#    HELD      RISE refused (same `flags`): u32 count, then u64 node, u8 reason for each blocker
+#    RISE, HELD  sent by 0.9 below cluster version 5, and ignored
 #
 # Each pair of nodes has two connections. FETCH and PIECE use the bulk connection (BULK in its
 # HELLO), and all other frames use the main one.
@@ -68,7 +67,6 @@ cdef enum FrameKind:            # 2 to 6, and 16, are raft's MessageKind
     FRAME_PIECE = 15
     FRAME_TIMEOUT_NOW = 16
     FRAME_NAMED = 17
-    # Only sent to peers that support cluster version 2 or higher.
     FRAME_RENEW = 18
     FRAME_RISE = 19
     FRAME_HELD = 20

@@ -199,7 +199,7 @@ cdef int hello_decode(const Frame *f, Hello *out) noexcept nogil:
     out.start = take_u64(&r)
     out.nonce = take_u64(&r)
     out.config = take_u64(&r)
-    out.max_version = max(f.term, <uint64_t>1)
+    out.max_version = f.term
     out.bulk = f.flags == BULK
     return -1 if r.bad or f.flags & ~BULK or (r.at != r.end and out.protocol == PROTOCOL) else 0
 

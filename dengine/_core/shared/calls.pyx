@@ -182,9 +182,9 @@ cdef class SharedCalls(WriteCalls):
         request.key = key
         return self.submit(request)
 
-    cdef bint allows_large_batch(self) except -1:
+    cdef int check_open(self) except -1:
         self._attachment.check_usable()
-        return True                             # a shared write needs cluster version 3 anyway
+        return 0
 
     def _commit(self, write, timeout=None):
         command, convert = <tuple>write         # the attributes of a NamedTuple are slow

@@ -19,9 +19,8 @@
 # Each frame's checksum is seeded with the previous frame's, and the first with the header's, so the
 # footer's checksum covers the whole file. A file without a footer is invalid.
 #
-# At cluster version 1, snapshots use format 1, which dengine 0.1 can read. Format 2 adds the
-# cluster version and the state that only later versions have (metadata.pxd). Format 3 also allows
-# values above 1 MiB, and CLIENTS. Format 5 allows any number of idempotency results.
+# Only format 5 is written. Format 2 added the cluster version and more state (metadata.pxd), format
+# 3 values above 1 MiB and CLIENTS, and format 5 any number of idempotency results.
 #
 # The writer and reader process about one frame per `step`, release the GIL for slow operations, and
 # buffer only a few frames. Only one thread at a time may call `step`.
@@ -97,7 +96,6 @@ cdef class SnapshotWriter(Work):
     cdef bytes engine                       # written up to offset `engine_at`
     cdef size_t engine_at
     cdef PinnedResults cached_results       # or None
-    cdef size_t result_bytes                # encoded size of each result
     cdef PinnedLeases leases                # or None; the caller sets it after `open`
     cdef PinnedMachineLog commands          # likewise
     cdef list tables                        # likewise: (FrameKind, bytes) yet to be written
@@ -116,7 +114,7 @@ cdef class SnapshotWriter(Work):
     cdef uint32_t header_crc
     cdef list old                           # files to remove on completion; set by the caller
 
-    # Prepare to write snapshot `header.index` in `directory`. The caller fills in format, cluster,
+    # Prepare to write snapshot `header.index` in `directory`. The caller fills in cluster,
     # incarnation, index, term and last_crc, and may drop `pin` afterwards. Makes no system call:
     # the first step creates the file, replacing any leftover temporary file.
     cdef int open(self, const Io *io, bytes directory, const SnapshotHeader *header, bytes engine,

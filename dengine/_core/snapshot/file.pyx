@@ -109,7 +109,6 @@ cdef class SnapshotWriter(Work):
         self.temporary = self.path + b".new"
         self.engine = engine
         self.cached_results = cached_results
-        self.result_bytes = result_bytes(header.format)
         self.index = header.index
         self.term = header.term
         self.last_crc = header.last_crc
@@ -119,6 +118,7 @@ cdef class SnapshotWriter(Work):
         memset(h, 0, PAGE)
         h[0] = header[0]
         h.magic = SNAPSHOT_MAGIC
+        h.format = FORMAT(SNAPSHOT_FORMAT)
         h.zero = 0
         h.revision = pin.revision
         h.keys = pin.count
@@ -191,7 +191,7 @@ cdef class SnapshotWriter(Work):
 
     cdef int write_next(self) except -1:
         cdef int64_t n = PyBytes_GET_SIZE(self.engine) - self.engine_at
-        cdef uint64_t keys = 0, results, i
+        cdef uint64_t keys = 0, results
         cdef const CachedResult *batch
         cdef bytes piece
         if n > 0:
@@ -200,11 +200,10 @@ cdef class SnapshotWriter(Work):
             self.engine_at += n
             return 0
         results = 0 if self.cached_results is None else (
-            self.cached_results.take(SNAPSHOT_FRAME // self.result_bytes, &batch))
+            self.cached_results.take(SNAPSHOT_FRAME // sizeof(CachedResult), &batch))
         if results:
-            for i in range(results):
-                memcpy(self.raw + i * self.result_bytes, &batch[i], self.result_bytes)
-            return self.write_frame(RESPONSES, self.raw, results * self.result_bytes)
+            memcpy(self.raw, batch, results * sizeof(CachedResult))
+            return self.write_frame(RESPONSES, self.raw, results * sizeof(CachedResult))
         if self.leases is not None and self.leases.next != NULL:
             with nogil:
                 n = leases_encode(self.raw, self.leases)
@@ -307,10 +306,6 @@ cdef class SnapshotWriter(Work):
                 f"{fsdecode(self.temporary)} could not be {what}: {strerror(error).decode()}; the "
                 "log and earlier snapshots are intact; free up space or repair the disk")
         return 0
-
-
-cdef inline size_t result_bytes(uint32_t format) noexcept nogil:
-    return UNNUMBERED if format == 1 else sizeof(CachedResult)
 
 
 cdef inline uint32_t header_crc(const char *page, uint32_t format) noexcept nogil:
@@ -511,7 +506,7 @@ cdef class SnapshotReader:
 
     cdef int load_results(self, const char *raw, size_t n) except -1:
         cdef CachedResult k
-        cdef size_t i, size = result_bytes(self.header.format)
+        cdef size_t i, size = UNNUMBERED if self.header.format == 1 else sizeof(CachedResult)
         if n % size:
             self.corrupt("a frame of idempotency results has an invalid length")
         k.number = 0

@@ -6,18 +6,13 @@
 #     u64 node, u64 incarnation, u64 nonce, u64 id, u64 floor, u32 number of results, and for each:
 #       u64 sequence, u64 revision, u8 status, [u64 number]
 #   [u32 cluster version, u64 lease ids issued, u64 `compacted`, u64 number of commands
-#    included in the state machines' saved state, i64 Clock.wall_offset_ms (0 below format 4)]
+#    included in the state machines' saved state, i64 Clock.wall_offset_ms (0 below version 4)]
 #   u64 replicated time in ms
 #   u64 time before which results stored under an Idempotency-Key may expire
 # Those results, leases, state machine commands, tokens and client sessions have their own frames.
-from libc.stdint cimport uint32_t
-
 from dengine._core.raft.members cimport ConfigEntry
 from dengine._core.snapshot.file cimport SnapshotReader
 from dengine._core.store.state cimport ReplicatedState
-
-# Return the snapshot format for this state's cluster version. dengine 0.1 reads format 1.
-cdef uint32_t format_of(ReplicatedState state) noexcept
 
 cdef bytes engine_encode(ConfigEntry config, ReplicatedState state)
 # Restore everything but the store's items into `state`, and return the configuration.

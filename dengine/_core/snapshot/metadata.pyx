@@ -3,42 +3,34 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memset
 
-from dengine._core.base.fault cimport FORMAT
 from dengine._core.base.fields cimport (Reader, Writer, put_bytes, put_u8, put_u32, put_u64,
                                         read_from, take_bytes, take_u8, take_u32, take_u64)
 from dengine._core.base.interfaces cimport MAX_MEMBERS
-from dengine._core.snapshot.file cimport SNAPSHOT_FORMAT
 from dengine._core.store.clients cimport clients_from
 from dengine._core.store.machine_log cimport decode_machine_log
 from dengine._core.store.sessions cimport PENDING, Session, Sessions, WriteResult
 from dengine._core.store.tokens cimport tokens_from
-from dengine._core.store.versions cimport FIRST_VERSION, MAX_VERSION, WALL_OFFSET_VERSION
+from dengine._core.store.versions cimport FIRST_VERSION, LIVE_VERSION, WALL_OFFSET_VERSION
 
 from dengine.errors import FormatError, InvariantError
 
 cdef enum:
-    ENGINE_BYTES = 32           # fixed fields, without configuration and sessions
+    ENGINE_BYTES = 68           # fixed fields, without configuration and sessions
     SESSION_BYTES = 44          # a session's fields plus its result count
-    RESULT_BYTES = 17           # a result without its `number`
-    FORMAT2_BYTES = 4 + 8 * 4   # the fields that format 2 adds
-
-
-cdef uint32_t format_of(ReplicatedState state) noexcept:
-    return FORMAT(SNAPSHOT_FORMAT) if FORMAT(0) else state.cluster_version
+    RESULT_BYTES = 25
 
 
 cdef bytes engine_encode(ConfigEntry config, ReplicatedState state):
     cdef bytes payload = config.payload
     cdef Sessions sessions = state.sessions
     cdef uint32_t counts[MAX_MEMBERS]
-    cdef bint numbered = format_of(state) > 1
-    cdef size_t size = ENGINE_BYTES + PyBytes_GET_SIZE(payload) + (FORMAT2_BYTES if numbered else 0)
+    cdef size_t size = ENGINE_BYTES + PyBytes_GET_SIZE(payload)
     cdef Writer w
     cdef bytes out
     cdef int i
     for i in range(sessions.count):
-        counts[i] = results_of(&sessions.table[i], numbered, NULL)
-        size += SESSION_BYTES + (RESULT_BYTES + (8 if numbered else 0)) * counts[i]
+        counts[i] = results_of(&sessions.table[i], NULL)
+        size += SESSION_BYTES + RESULT_BYTES * counts[i]
     out = PyBytes_FromStringAndSize(NULL, size)
     w.at = <uint8_t *>PyBytes_AS_STRING(out)
     w.end = w.at + size
@@ -50,14 +42,13 @@ cdef bytes engine_encode(ConfigEntry config, ReplicatedState state):
     for i in range(sessions.count):
         put_bytes(&w, &sessions.table[i], SESSION_BYTES - sizeof(uint32_t))
         put_u32(&w, counts[i])
-        results_of(&sessions.table[i], numbered, &w)
-    if numbered:
-        put_u32(&w, state.cluster_version)
-        put_u64(&w, state.leases.next_id)
-        put_u64(&w, state.compacted)
-        put_u64(&w, state.machine_log.state_number)
-        put_u64(&w, <uint64_t>state.clock.wall_offset_ms
-                if state.cluster_version >= WALL_OFFSET_VERSION else 0)
+        results_of(&sessions.table[i], &w)
+    put_u32(&w, state.cluster_version)
+    put_u64(&w, state.leases.next_id)
+    put_u64(&w, state.compacted)
+    put_u64(&w, state.machine_log.state_number)
+    put_u64(&w, <uint64_t>state.clock.wall_offset_ms
+            if state.cluster_version >= WALL_OFFSET_VERSION else 0)
     put_u64(&w, state.clock.now_ms)
     put_u64(&w, state.idempotency.horizon_ms)
     if w.bad or w.at != w.end:
@@ -65,7 +56,7 @@ cdef bytes engine_encode(ConfigEntry config, ReplicatedState state):
     return out
 
 
-cdef uint32_t results_of(const Session *r, bint numbered, Writer *w) noexcept:
+cdef uint32_t results_of(const Session *r, Writer *w) noexcept:
     """Return the number of results that may still be awaited. Encode them unless `w` is NULL."""
     cdef const WriteResult *a
     cdef uint64_t sequence
@@ -78,8 +69,7 @@ cdef uint32_t results_of(const Session *r, bint numbered, Writer *w) noexcept:
                 put_u64(w, a.sequence)
                 put_u64(w, a.revision)
                 put_u8(w, a.status)
-                if numbered:
-                    put_u64(w, a.number)
+                put_u64(w, a.number)
     return count
 
 
@@ -132,7 +122,7 @@ cdef ConfigEntry engine_decode(SnapshotReader loaded, ReplicatedState state):
     state.clock.now_ms = take_u64(&r)
     state.idempotency = loaded.idempotency
     state.idempotency.horizon_ms = take_u64(&r)
-    if r.bad or r.at != r.end or state.cluster_version > MAX_VERSION:
+    if r.bad or r.at != r.end or state.cluster_version > LIVE_VERSION:
         raise FormatError("the snapshot's metadata has fields unknown to this version; use the "
                           "dengine version that wrote it, or a later one")
     return ConfigEntry(index, PyBytes_FromStringAndSize(payload, n))

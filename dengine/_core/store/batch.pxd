@@ -14,7 +14,6 @@ cdef class Changes:
     cdef uint32_t count
     cdef bytes command          # private buffer with `used` bytes filled; None while empty
     cdef size_t used
-    cdef bint large             # may exceed 1 MiB, which needs cluster version 3
     # The revision of the batch once it is written; 0 if nothing was written.
     cdef readonly uint64_t revision
 
@@ -23,4 +22,4 @@ cdef class Changes:
     cdef bytes end(self)
     # On TooLargeError, TypeError or RuntimeError, the earlier changes stay in the batch.
     cdef int add(self, uint8_t op, object key, object value) except -1
-    cdef int reserve(self, size_t n, bint large) except -1
+    cdef int reserve(self, size_t n) except -1

@@ -8,7 +8,7 @@ from cpython.unicode cimport PyUnicode_CheckExact
 from libc.string cimport memcpy, memset
 
 from dengine._core.base.fields cimport Writer
-from dengine._core.base.interfaces cimport MAX_BATCH, V2_MAX_COMMAND, V2_MAX_VALUE, likely, unlikely
+from dengine._core.base.interfaces cimport MAX_BATCH, likely, unlikely
 from dengine._core.store.command cimport (BATCH, COMMAND_HEADER, DELETE, MAX_CHANGES, PUT, Change,
                                           bytes_of, check_size, put_change)
 
@@ -52,7 +52,6 @@ cdef class Changes:
         cdef const char *k
         cdef const char *v
         cdef size_t n
-        cdef bint large
         cdef Writer w
         key = normalize(key)
         value = normalize(value)
@@ -62,11 +61,9 @@ cdef class Changes:
         if unlikely(self.stage != OPEN):        # checked last: converting may have closed the batch
             raise RuntimeError("a batch accepts changes only inside its `with` block")
         n = sizeof(Change) + key_size + value_size
-        # Below cluster version 3 the limit is 1 MiB, unless a value needs that version anyway.
-        large = self.large or value_size > V2_MAX_VALUE
-        if unlikely(self.count == 0 or self.count == MAX_CHANGES or large != self.large
+        if unlikely(self.count == 0 or self.count == MAX_CHANGES
                     or self.used + n > <size_t>PyBytes_GET_SIZE(self.command)):
-            self.reserve(n, large)
+            self.reserve(n)
         w.at = <uint8_t *>PyBytes_AS_STRING(self.command) + self.used
         w.end = w.at + n
         put_change(&w, op, k, key_size, v, value_size)
@@ -74,19 +71,18 @@ cdef class Changes:
         self.count += 1
         return 0
 
-    cdef int reserve(self, size_t n, bint large) except -1:
+    cdef int reserve(self, size_t n) except -1:
         """Grow the buffer for `n` more bytes. Raise BatchFullError at the limits."""
         cdef size_t needed = n + (self.used if self.count else COUNT_OFFSET + sizeof(self.count))
-        cdef size_t size, limit = MAX_BATCH if large else V2_MAX_COMMAND
+        cdef size_t size
         cdef bytes grown
-        if needed > limit or self.count == MAX_CHANGES:
+        if needed > MAX_BATCH or self.count == MAX_CHANGES:
             raise BatchFullError(
                 f"the batch is full with {self.count} changes in {self.used} bytes (limits: "
-                f"{MAX_CHANGES}, {limit}), so this change was not added; write the batch and "
-                "start another" + ("" if large else "; `dengine upgrade` raises the limit"))
-        size = min(max(2 * needed, <size_t>INITIAL_SIZE), limit)
+                f"{MAX_CHANGES}, {MAX_BATCH}), so this change was not added; write the batch and "
+                "start another")
+        size = min(max(2 * needed, <size_t>INITIAL_SIZE), <size_t>MAX_BATCH)
         grown = PyBytes_FromStringAndSize(NULL, size)
-        self.large = large
         if self.count:
             memcpy(PyBytes_AS_STRING(grown), PyBytes_AS_STRING(self.command), self.used)
         else:

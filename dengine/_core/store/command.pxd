@@ -31,17 +31,12 @@ from cpython.bytes cimport PyBytes_CheckExact
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from dengine._core.base.fields cimport NEWER_FORMAT, Reader, Writer, put_bytes, take_bytes
-from dengine._core.base.interfaces cimport (MAX_KEY, MAX_VALUE, V2_MAX_COMMAND, V2_MAX_VALUE,
-                                            likely, unlikely)
-from dengine._core.store.tokens cimport SWAP
-from dengine._core.store.txn_codec cimport TIMED, TOUCHES
-from dengine._core.store.versions cimport (CLIENT_SESSIONS_VERSION, EXTENDED_OPS_VERSION,
-                                           FIRST_VERSION, LARGE_COMMANDS_VERSION,
-                                           LEASE_SCOPE_VERSION, LOCK_OP_VERSION, TOKEN_SWAP_VERSION,
-                                           TOUCH_VERSION)
+from dengine._core.base.interfaces cimport MAX_KEY, MAX_VALUE, likely, unlikely
+from dengine._core.store.txn_codec cimport TIMED
 
 cdef enum:
     MAX_CHANGES = 10000         # per batch, which is applied within one step (up to 20 ms)
+    MAX_ARGUMENTS = 1 << 20     # bytes, of a command for a state machine
     MAX_RENEWED = 10000         # leases per renewal entry, for the same reason
 
 cdef enum Op:
@@ -51,7 +46,6 @@ cdef enum Op:
     PUT_IF = 3
     DELETE_IF = 4
     BATCH = 5                   # several changes at one revision
-    # 6 to 15 occur only after an ENTRY_SWITCH, which guarantees that all nodes support them.
     TXN = 6                     # comparisons, then one of two lists of operations
     GRANT = 7                   # creates a lease
     REVOKE = 8                  # ends a lease and deletes its keys at one revision
@@ -59,7 +53,7 @@ cdef enum Op:
     MACHINE_COMMAND = 10        # for a user-defined state machine: see machine_log.pxd
     TOKEN = 11                  # changes an access token: see tokens.pxd
     LOCK = 12                   # creates a lease, and with it the key of a lock's holder or waiter
-    UPGRADE = 15                # a no-op that triggers the ENTRY_SWITCH before it
+    UPGRADE = 15                # a no-op, only in old logs
     REGISTER = 16
 
 cdef enum:
@@ -112,24 +106,6 @@ cdef inline bytes text(object x):
 
 # Return 0 on success, -1 for a malformed command, or NEWER_FORMAT for an unknown op.
 cdef int command_decode(const char *p, size_t n, Command *out) noexcept nogil
-
-cdef inline uint8_t min_version(const Command *c, size_t n) noexcept nogil:
-    """Return the lowest cluster version at which all nodes can apply this command of `n` bytes."""
-    if likely(c.op <= BATCH and n <= V2_MAX_VALUE and not c.keyed):    # the common case
-        return FIRST_VERSION
-    if unlikely(c.op == LOCK):
-        return LOCK_OP_VERSION
-    if unlikely(c.op == TXN or c.op == REVOKE) and c.key_size:
-        return LEASE_SCOPE_VERSION
-    if unlikely(n > V2_MAX_COMMAND or c.value_size > V2_MAX_VALUE):
-        return LARGE_COMMANDS_VERSION
-    if unlikely(c.keyed) and c.in_session:
-        return CLIENT_SESSIONS_VERSION
-    if unlikely(c.op == TOKEN) and c.compare == SWAP:
-        return TOKEN_SWAP_VERSION
-    if unlikely(c.op == TXN) and c.changes.at[0] & TOUCHES:
-        return TOUCH_VERSION
-    return EXTENDED_OPS_VERSION if BATCH < c.op <= UPGRADE else FIRST_VERSION
 
 # Return whether the command can only shrink the store. With `reads`, a transaction may also read.
 cdef bint only_deletes(const char *p, size_t n, bint reads) noexcept nogil
@@ -202,7 +178,6 @@ cdef inline bint has_key(const char *command) noexcept nogil:
 
 # Return a copy of a command that carries a time, with that time filled in.
 cdef bytes stamp_time(const char *command, size_t n, uint64_t time_ms)
-cdef bytes encode_upgrade()
 cdef bytes encode_jump(uint64_t jump)
 cdef bytes encode_switch(uint32_t version)
 cdef bytes encode_tick(uint64_t clock_ms, uint64_t horizon_ms)

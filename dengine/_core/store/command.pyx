@@ -4,9 +4,9 @@ from libc.string cimport memcpy, memset
 
 from dengine._core.base.fields cimport (NEWER_FORMAT, Reader, Writer, put_bytes, put_u32, put_u64,
                                         put_u8, read_from, take_u32, take_u64, take_u8)
-from dengine._core.base.interfaces cimport MAX_COMMAND, MAX_KEY, MAX_VALUE, V2_MAX_VALUE, unlikely
+from dengine._core.base.interfaces cimport MAX_COMMAND, MAX_KEY, MAX_VALUE, unlikely
 from dengine._core.store.leases cimport LEASE_TTL_MAX, is_lock_key, is_valid_custom_id
-from dengine._core.store.tokens cimport MAX_NAME, MAX_TOKEN, REPLACE, TOKEN_DIGEST
+from dengine._core.store.tokens cimport MAX_NAME, MAX_TOKEN, REPLACE, SWAP, TOKEN_DIGEST
 from dengine._core.store.txn_codec cimport (TIME_BYTES, Parts, check_parts, parts_only_delete,
                                             take_parts)
 
@@ -196,7 +196,7 @@ cdef bint only_deletes(const char *p, size_t n, bint reads) noexcept nogil:
     if c.op == TOKEN:                           # a revocation
         return c.compare == REPLACE and c.value_size == 0
     if c.op != BATCH:
-        return c.op == DELETE or c.op == DELETE_IF or c.op == REVOKE or c.op == UPGRADE
+        return c.op == DELETE or c.op == DELETE_IF or c.op == REVOKE
     for _ in range(c.count):
         take_change(&c.changes, &change)
         if change.op != DELETE:
@@ -339,9 +339,9 @@ cdef bytes encode_machine_command(bytes payload):
     cdef size_t n = PyBytes_GET_SIZE(payload)
     cdef Writer w
     cdef bytes out
-    if n > V2_MAX_VALUE + 8:    # the header is 8 bytes longer from cluster version 3
+    if n > MAX_ARGUMENTS + 8:   # and the number in its header
         raise TooLargeError(f"the command's arguments are too large: {n} bytes, the limit is "
-                            f"{V2_MAX_VALUE}; split them across several commands")
+                            f"{MAX_ARGUMENTS}; split them across several commands")
     out = new_command(COMMAND_HEADER + 4 + n, &w)
     w.at[0] = MACHINE_COMMAND
     w.at += COMMAND_HEADER
@@ -404,13 +404,6 @@ cdef bytes encode_register(uint64_t node, uint64_t incarnation, uint64_t nonce):
     put_u64(&w, node)
     put_u64(&w, incarnation)
     put_u64(&w, nonce)
-    return out
-
-
-cdef bytes encode_upgrade():
-    cdef Writer w
-    cdef bytes out = new_command(COMMAND_HEADER, &w)
-    w.at[0] = UPGRADE
     return out
 
 

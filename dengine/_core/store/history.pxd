@@ -13,12 +13,12 @@ cimport cython
 from cpython.ref cimport PyObject
 from libc.stdint cimport int32_t, uint32_t, uint64_t
 
-from dengine._core.base.interfaces cimport V2_MAX_COMMAND, Item
+from dengine._core.base.interfaces cimport LARGE_COMMAND, Item
 
 cdef enum:
     CHUNKS_PER_LIMIT = 64       # this fraction of the limit is evicted at a time
     MAX_CHUNKS = 128            # regular and extra chunks together
-    LARGE = 2 * V2_MAX_COMMAND  # bytes: a 1 MiB value and its previous value
+    LARGE = 2 * LARGE_COMMAND   # bytes: a 1 MiB value and its previous value
     MIN_CHUNK_BYTES = 4096
     NONE = -1                   # as a size: no value
 

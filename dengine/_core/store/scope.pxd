@@ -1,9 +1,9 @@
 # The scope of a command: the key prefixes of the token that sent it.
 #
-# A lease's keys can change while a command is on its way to the log. From cluster version 4, a TXN
-# or REVOKE therefore carries its scope, and fails with LEASE_GONE if it names a lease that has a
-# key outside it. The scope is u32 + prefix for each prefix. It follows a REVOKE's lease or a TXN's
-# parts, and is decoded as the command's `key`.
+# A lease's keys can change while a command is on its way to the log. A TXN or REVOKE therefore
+# carries its scope, and fails with LEASE_GONE if it names a lease that has a key outside it. The
+# scope is u32 + prefix for each prefix. It follows a REVOKE's lease or a TXN's parts, and is
+# decoded as the command's `key`.
 from libc.stdint cimport uint64_t
 
 from dengine._core.store.command cimport Command
@@ -14,9 +14,7 @@ from dengine._core.store.leases cimport Leases
 cdef bint is_within(Leases leases, uint64_t id, object prefixes) except -1
 # Return whether that holds for all leases that a command with a scope names.
 cdef bint is_in_scope(Leases leases, const Command *c) except -1
-# Return the IDs of the leases that a command names in any branch, by their offset in it.
-cdef dict leases_in(bytes command)
-# These two return a changed copy of a command. Its Idempotency-Key still matches the original.
+# Return the IDs of the leases that a command names in any branch.
+cdef set leases_in(bytes command)
+# Return a copy of the command with a scope. Its Idempotency-Key still matches the original.
 cdef bytes with_scope(bytes command, tuple prefixes)
-# Replace the leases that do not exist now with one that never will.
-cdef bytes without_unknown_leases(bytes command, Leases leases)

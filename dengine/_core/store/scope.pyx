@@ -1,5 +1,5 @@
 """Limits the leases that a command may use. See scope.pxd."""
-from libc.stdint cimport UINT64_MAX, uint32_t
+from libc.stdint cimport uint32_t
 
 from dengine._core.base.fields cimport Reader, read_from, take_bytes, take_u32
 from dengine._core.base.interfaces cimport MAX_KEY
@@ -7,7 +7,7 @@ from dengine._core.store.command cimport IN_SESSION, KEYED, REVOKE, TXN, command
 from dengine._core.store.txn_codec cimport (NEST, SET, TIME_BYTES, TTL, Operation, Parts,
                                             take_operation, take_parts)
 
-from struct import pack, pack_into
+from struct import pack
 
 from dengine.errors import InvariantError
 
@@ -35,19 +35,19 @@ cdef bint is_in_scope(Leases leases, const Command *c) except -1:
         prefixes.append(take_bytes(&r, size)[:size])
     if c.op == REVOKE:
         return is_within(leases, c.lease, prefixes)
-    for id in set(attached(c.changes, <const char *>c.changes.at).values()):
+    for id in attached(c.changes):
         if not is_within(leases, id, prefixes):
             return False
     return True
 
 
-cdef dict leases_in(bytes command):
+cdef set leases_in(bytes command):
     cdef Command c
     if command_decode(command, len(command), &c):
         raise InvariantError("malformed command")
     if c.op == REVOKE:
-        return {len(command) - c.key_size - sizeof(c.lease): c.lease}
-    return attached(c.changes, command) if c.op == TXN else {}
+        return {c.lease}
+    return attached(c.changes) if c.op == TXN else set()
 
 
 cdef bytes with_scope(bytes command, tuple prefixes):
@@ -56,25 +56,17 @@ cdef bytes with_scope(bytes command, tuple prefixes):
                      command[at:]])
 
 
-cdef bytes without_unknown_leases(bytes command, Leases leases):
-    cdef bytearray changed = bytearray(command)
-    for offset, id in leases_in(command).items():
-        if leases.find(id) == NULL:
-            pack_into("<Q", changed, offset, UINT64_MAX)
-    return bytes(changed)
-
-
-cdef dict attached(Reader r, const char *base):
-    """Return the leases of a transaction's puts, by their offset from `base`."""
+cdef set attached(Reader r):
+    """Return the leases of a transaction's puts."""
     cdef Parts parts
     cdef Reader inner
     cdef Operation op
-    cdef dict found = {}
+    cdef set found = set()
     take_parts(&r, &parts)
     while take_operation(&parts.then, &op) or take_operation(&parts.otherwise, &op):
         if op.head.kind == NEST:
             read_from(&inner, op.value, op.head.value_size)
-            found.update(attached(inner, base))
+            found.update(attached(inner))
         elif op.head.kind == SET and op.head.number and not op.head.flags & TTL:
-            found[<const char *>&op.head.number - base] = op.head.number
+            found.add(op.head.number)
     return found

@@ -46,6 +46,7 @@ cdef class ReplicatedState:
     cdef MachineLog machine_log
     cdef Tokens tokens
     cdef uint32_t cluster_version           # see versions.pxd
+    cdef uint64_t switched_at               # index of the entry that raised it, until reported
     # The oldest readable revision + 1, or 0 if nothing has been compacted.
     cdef uint64_t compacted
     cdef uint64_t applied                   # index

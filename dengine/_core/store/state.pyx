@@ -27,7 +27,7 @@ from dengine._core.store.tree cimport Cursor, tree_seek
 from dengine._core.store.txn cimport V2_RESULT_BYTES, V3_RESULT_BYTES
 from dengine._core.store.versions cimport (EXTENDED_OPS_VERSION, FIRST_VERSION,
                                            LARGE_RESULTS_VERSION, LEADER_ADMITS_KEYS_VERSION,
-                                           MAX_VERSION, PROTECTED_LOCKS_VERSION,
+                                           LIVE_VERSION, PROTECTED_LOCKS_VERSION,
                                            SETTLED_COMMANDS_VERSION)
 
 from dengine.errors import FormatError, InvariantError
@@ -216,19 +216,21 @@ cdef class ReplicatedState:
         cdef uint32_t version
         if switch_decode(payload, n, &version):
             raise InvariantError(f"entry {index} contains a malformed cluster version")
-        if version > MAX_VERSION:
+        if version > LIVE_VERSION:
             raise FormatError(f"entry {index} raises the cluster to a version that this release "
                               "does not support; the node is stopping with its data intact; "
                               "upgrade and restart it")
         # An earlier switch may have been lost.
         if self.cluster_version == FIRST_VERSION and self.kv.revision >= JUMP:
             self.leases.next_id = self.kv.revision
-        self.cluster_version = max(self.cluster_version, version)
+        if version > self.cluster_version:
+            self.cluster_version = version
+            self.switched_at = index
         return 0
 
     cdef void skip_revisions(self, uint64_t count) noexcept:
         self.kv.revision += count
-        if self.cluster_version > FIRST_VERSION:    # its snapshots omit this: see `apply_switch`
+        if self.cluster_version > FIRST_VERSION:    # format 1 omitted this: see `apply_switch`
             self.leases.next_id += count
 
     cdef int execute_once(self, const Command *c, const Lookup *at, Outcome *out) except -1:

@@ -6,7 +6,7 @@ from libc.stdint cimport uint8_t, uint64_t
 cdef enum TokenMode:            # how to change a token; an empty record deletes it
     CREATE = 0                  # the token must not exist, or must be identical
     REPLACE = 1                 # the token must exist
-    SWAP = 2                    # cluster version 3: the old record's digest precedes the new one
+    SWAP = 2                    # the old record's digest precedes the new one
 
 cdef enum:
     MAX_NAME = 64               # bytes

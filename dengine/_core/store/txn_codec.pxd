@@ -52,7 +52,7 @@ cdef enum:                      # operation flags
 cdef enum:                      # TxnHeader flags
     REPORT_FOUND = 1            # if a comparison fails, `revision` reports the value found
     TIMED = 2                   # outer header only: an operation has a TTL, so stamp the time
-    TOUCHES = 4                 # outer header only: contains a TOUCH, so it needs cluster version 3
+    TOUCHES = 4                 # outer header only: contains a TOUCH
     UNKNOWN_FLAG = 8            # this and higher bits belong to a newer format
 
 cdef packed struct TxnHeader:

@@ -34,7 +34,6 @@ KEY_BYTES = 128  # keys are told apart only this far
 MAX_SPANS, MERGED_SPANS = 8192, 512  # beyond the first number, they are merged into the second
 RECENT_SPANS = 1024  # are not merged, so that a reconnecting watch can still get them
 POLL_S = 0.25  # between passes over the new changes
-FILE_VERSION = 4  # the cluster version from which the file is written
 MAGIC = b"dgnedels"  # starts the file
 # One or more deletions: their lowest and highest key, and their lowest and highest revision.
 Span = tuple[bytes, bytes, int, int]
@@ -118,7 +117,7 @@ class Recorder:
                 is_last = self.stopping.done()
                 while self.deletions.advance():  # noqa: ASYNC110 - it works between sleeps
                     await asyncio.sleep(0)
-                if status["level"] >= FILE_VERSION and (is_last or status["snapshot"] != saved):
+                if is_last or status["snapshot"] != saved:
                     await asyncio.to_thread(self.save, self.deletions.encode(self.cluster))
                     saved = status["snapshot"]
                 if is_last:

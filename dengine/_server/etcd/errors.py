@@ -118,8 +118,6 @@ def to_etcd_error(error: Exception) -> EtcdError:
         return EtcdError(UNAVAILABLE, "etcdserver: request timed out")
     if isinstance(error, (NotProposedError, UnavailableError)):
         return no_leader()
-    if error.outcome == "NOT_UPGRADED":
-        return EtcdError(UNAVAILABLE, f"etcdserver: {error}")
     if error.outcome == "HAS_STOPPED" or not error.outcome:
         return EtcdError(UNAVAILABLE, f"etcdserver: server stopped: {error}")
     return EtcdError(INVALID, f"etcdserver: {error}")

@@ -15,15 +15,24 @@ from functools import partial
 from inspect import isawaitable
 from typing import TYPE_CHECKING, Protocol
 
-from dengine._core.calls.engine import EngineBase, upgrade_cluster
+from dengine._core.calls.engine import EngineBase
 from dengine._core.http.response import Problem, title
 from dengine._core.http.server import Connection, HttpServer
+from dengine._core.node.status import has_old_version
+from dengine._model.outcomes import failure
 from dengine._security.audit import Audit
 from dengine._security.tls import EXPIRY_WARNING_S
 from dengine._security.tokens import redacted
 from dengine._server.gate.incidents import recent_refusals
 from dengine._server.http.admission import Admission
-from dengine._server.http.handler import Handler, Request, Response, as_json, problem_response
+from dengine._server.http.handler import (
+    Handler,
+    Request,
+    Response,
+    as_json,
+    error_response,
+    problem_response,
+)
 from dengine._server.http.metrics import CONTENT_TYPE, Metrics, Requests, Status
 from dengine._server.http.page import Page
 from dengine._server.http.ranges import flag
@@ -232,16 +241,16 @@ class Health:
             return problem_response(str(error), "not_transferred", 503)
 
     async def upgrade(self, request: Request) -> Response | Problem:
-        """Raise the cluster version to the highest one that all nodes support."""
+        """Confirm that the cluster is at the live version, to which its leader raises it."""
         if request.query:
             return Problem.NO_CHECK
         try:
-            await upgrade_cluster(self.engine)
-            return as_json(self.state(public=False))
-        except RequestError as error:
-            return problem_response(str(error), "not_upgraded", 501)
+            await self.engine._pin(consistency="linearizable")
         except Error as error:
             return problem_response(f"{error}; it is safe to retry", "not_confirmed", 503)
+        if has_old_version(self.engine._driver):
+            return error_response(failure("NOT_UPGRADED"), "not_upgraded")
+        return as_json(self.state(public=False))
 
     async def change_members(self, request: Request) -> Response | Problem:
         """Change the membership. Takes id=ID, and for add also address=HOST:PORT and promote=1."""

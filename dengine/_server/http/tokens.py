@@ -12,7 +12,6 @@ import msgspec
 
 from dengine._core.calls import tokens
 from dengine._core.http.body import without_bom
-from dengine._core.node.status import cluster_version
 from dengine._security.tokens import (
     MAX_TOKENS,
     OPERATOR_NAME,
@@ -33,7 +32,6 @@ if TYPE_CHECKING:
 
 PATH = "/admin/tokens"
 HASH_BYTES = 32
-SWAP_VERSION = 3  # cluster version with the backup permission and compare-and-swap of records
 ATTEMPTS = 8  # for an update that races with others
 EXAMPLE = '{"rights": ["read"], "prefixes": ["app/"]}'
 
@@ -95,7 +93,6 @@ class Tokens:
             await self.engine._pin(consistency="linearizable")
         if conflict := self.other_owner(name, record.certificate):
             return conflict
-        await self.prepare(record)
         if await tokens.create(self.engine, name.encode(), record.encode()):
             return problem_response(
                 f"The token {name} already exists. Choose another name, or revoke it first.",
@@ -126,12 +123,7 @@ class Tokens:
                 made=old.made,
                 certificate=body.certificate or old.certificate,
             )
-            await self.prepare(record)
-            if cluster_version(self.engine._driver) >= SWAP_VERSION:
-                failed = await tokens.swap(self.engine, name.encode(), before, record.encode())
-            else:
-                failed = await tokens.replace(self.engine, name.encode(), record.encode())
-            if not failed:
+            if not await tokens.swap(self.engine, name.encode(), before, record.encode()):
                 return granted(name, record.encode())
         return problem_response(
             f"The token {name} kept being modified concurrently. Nothing was changed. Try again.",
@@ -152,12 +144,6 @@ class Tokens:
                 409,
             )
         )
-
-    async def prepare(self, record: Record) -> None:
-        """Raise the cluster version if older nodes would not honor the record."""
-        if "backup" in record.rights and cluster_version(self.engine._driver) < SWAP_VERSION:
-            # This changes nothing, but needs exactly that version.
-            await tokens.swap(self.engine, OPERATOR_NAME.encode(), b"", b"")
 
     async def revoke(self, request: Request) -> Response:
         name = token_name(request)

@@ -189,13 +189,6 @@ def warnings_of(state: AdminStatus) -> Iterator[str]:
             f"Node {other['id']} at {other['address']} has been unreachable for "
             f"{span(other['for_s'])}: {other['why']}."
         )
-    for member in state["level_kept_by"]:
-        # Unreachable nodes are reported above. The status tells the reasons apart only by text.
-        if "version" in member["why"]:
-            yield (
-                f"The cluster version stays at {state['level']}: "
-                f"node {member['id']} {member['why']}."
-            )
 
 
 def security_of(state: AdminStatus) -> str:
