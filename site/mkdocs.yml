@@ -62,7 +62,6 @@ nav:
       - Errors: reference/errors.md
       - Metrics: reference/metrics.md
       - Edge cases: reference/edge-cases.md
-      - Earlier releases: reference/earlier-releases.md
       - Changelog: changelog.md
       - Security policy: policy.md
   - Internals:

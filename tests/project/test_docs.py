@@ -88,7 +88,7 @@ def test_the_reference_is_current(tmp_path: Path) -> None:
     )
     generated = {page.name: page.read_text() for page in tmp_path.iterdir()}
     committed = {page.name: page.read_text() for page in (DOCS / "reference").iterdir()}
-    for handwritten in ("earlier-releases.md", "edge-cases.md", "etcd.md"):
+    for handwritten in ("edge-cases.md", "etcd.md"):
         del committed[handwritten]
     assert generated == committed, "run `make docs`"
 
