@@ -1,5 +1,6 @@
 """Lists the imports of the compiled modules, which PyInstaller cannot analyze."""
 
+from importlib.metadata import files
 from pathlib import Path
 
 PACKAGE = Path(__file__).parents[1]
@@ -10,6 +11,8 @@ hiddenimports = [
         for pattern in ("_core/*/*.so", "_model/[!_]*.py", "_system/[!_]*.py", "_values/[!_]*.py")
         for path in PACKAGE.glob(pattern)
     ),
+    # tomli is compiled too. Its code is in a module whose name differs from build to build.
+    *(file.name.partition(".")[0] for file in files("tomli") or () if "__mypyc" in file.name),
     "asyncio",
     "binascii",
     "codecs",

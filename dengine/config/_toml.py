@@ -1,25 +1,11 @@
-"""Reads and parses TOML. Imported on demand, since a store opened by its directory needs none.
-
-Multi-line inline tables are accepted. Syntax errors are reported with their likely cause.
-"""
+"""Reads and parses TOML 1.1. Imported on demand: a store opened by its directory needs none."""
 
 import codecs
-import re
-import tomllib
 from pathlib import Path
 
-from dengine.errors import ConfigError
+import tomli
 
-# Strings and comments are matched as whole tokens, so that braces inside them are ignored.
-TOKENS = re.compile(
-    r'"""(?:[^\\]|\\.)*?"""|'
-    r"'''.*?'''|"
-    r'"(?:[^"\\\n]|\\.)*"|'
-    r"'[^'\n]*'|"
-    r"#[^\n]*|,(?=(?:\s|#[^\n]*\n)*\})|[{}\n]",
-    re.DOTALL,
-)
-CURLY = "\u201c\u201d\u201e\u2018\u2019\u00ab\u00bb"  # typographic quotes from word processors
+from dengine.errors import ConfigError
 
 
 def read_file(path: str) -> tuple[str, str]:
@@ -62,64 +48,14 @@ def decode_file(data: bytes, name: str) -> str:
 
 def parse_toml(text: str, name: str) -> dict[str, object]:
     """Parse the text of the file `name`. Raise ConfigError if it is not valid TOML."""
-    text = text.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
     try:
-        return tomllib.loads(text)
-    except (ValueError, RecursionError):  # a syntax error, or a limit of the parser
-        pass
-    try:
-        return tomllib.loads(_join_inline_tables(text))
-    except (ValueError, RecursionError) as error:
-        raise ConfigError(f"{name}: invalid TOML: {error}; {_hint(text, str(error))}") from None
+        return tomli.loads(text.removeprefix("\ufeff"))
+    except tomli.TOMLDecodeError as error:
+        line = error.doc.split("\n")[error.lineno - 1]  # !a reveals invisible characters
+        raise ConfigError(f"{name}: invalid TOML: {error}; correct {line!a:.200}") from None
+    except (ValueError, RecursionError) as error:  # a limit of the parser
+        raise ConfigError(f"{name}: invalid TOML: {error}") from None
 
 
 def toml_value(text: str) -> object:
-    return tomllib.loads(_join_inline_tables(f"value = {text}"))["value"]
-
-
-def _join_inline_tables(text: str) -> str:
-    """Put each inline table on one line and drop its trailing comma, as TOML 1.0 requires.
-
-    A TOML 1.1 parser cannot replace this, because it rejects a line break around `=` in an inline
-    table, which released versions accept.
-    """
-    depth = lines = 0
-
-    def token(match: re.Match[str]) -> str:
-        nonlocal depth, lines
-        found = match[0]
-        if found == "{":
-            depth += 1
-        elif found == "}" and depth > 0:
-            depth -= 1
-        if found == "}" and depth == 0:  # preserve the numbers of the following lines
-            found += "\n" * lines
-            lines = 0
-        elif depth and found == "\n":
-            found = " "
-            lines += 1
-        elif depth and found[0] in "#,":
-            found = ""
-        return found
-
-    return TOKENS.sub(token, text)
-
-
-def _hint(text: str, error: str) -> str:
-    """Suggest a fix for the line that the parser's error refers to."""
-    number = re.search(r"at line (\d+)", error)
-    line = text.split("\n")[int(number[1]) - 1] if number else ""
-    _, equals, value = line.partition("=")
-    if any(c in line for c in CURLY):
-        return f'line {number and number[1]} has curly quotation marks; use straight ones: "'
-    if "\u00a0" in line:
-        return f"line {number and number[1]} has a no-break space (U+00A0); use a regular space"
-    if line.startswith("```"):
-        return "remove the Markdown fence lines (```)"
-    if not equals and re.match(r"\s*[\w.-]+\s*:", line):
-        return "separate keys and values with an equals sign: key = value"
-    if re.match(r"\s*(?!true|false)[A-Za-z./~]", value):
-        return 'strings must be quoted: key = "text"'
-    if "\\" in value:
-        return "put strings that contain \\ in single quotes: 'C:\\data'"
-    return "correct the syntax at that position"
+    return tomli.loads(f"value = {text}")["value"]

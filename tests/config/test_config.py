@@ -118,7 +118,6 @@ GOOD = FILE.replace('"./db/n1"', '"./db/n1"  # ü')
     [
         b"\xef\xbb\xbf" + GOOD.encode(),
         GOOD.replace("\n", "\r\n").encode(),
-        GOOD.replace("\n", "\r").encode(),
         GOOD.replace("[cluster]", "[CLUSTER]").encode(),
         GOOD.replace("node_id", "Node-ID").replace("{ id", "{ ID").encode(),
         GOOD.replace("node_id = 1", 'node_id = "1"').encode(),
@@ -126,7 +125,7 @@ GOOD = FILE.replace('"./db/n1"', '"./db/n1"  # ü')
         .replace('9081" }', '9081",\n}')
         .encode(),
     ],
-    ids=["bom", "windows", "mac", "section", "keys", "quotes", "table"],
+    ids=["bom", "windows", "section", "keys", "quotes", "table"],
 )
 def test_variations_in_encoding_case_and_quoting_are_accepted(tmp_path, data):
     (tmp_path / "n1.toml").write_bytes(data)
@@ -219,18 +218,26 @@ def test_configuration_built_in_code_is_validated():
 @pytest.mark.parametrize(
     ("old", "new", "why"),
     [
-        ('"./db/n1"', "\u201c./db/n1\u201d", "line 8 has curly quotation marks; use straight ones"),
-        ("node_id =", "node_id\u00a0=", "line 3 has a no-break space"),
-        ("node_id =", "node_id:", "separate keys and values with an equals sign"),
-        ("\n[cluster]", "```toml\n[cluster]", "remove the Markdown fence lines"),
-        ('"./db/n1"', "./db/n1", "strings must be quoted"),
-        ('"./db/n1"', '"C:\\data"', "in single quotes"),
+        ('"./db/n1"', "\u201c./db/n1\u201d", r"line 8, column 15); correct 'db_root_dir = \u201c."),
+        ("node_id =", "node_id\u00a0=", r"line 3, column 8); correct 'node_id\xa0= 1'"),
+        ("node_id =", "node_id:", "Expected '=' after a key"),
+        ("\n[cluster]", "```toml\n[cluster]", "line 1, column 1); correct '```toml'"),
+        ('"./db/n1"', "./db/n1", "correct 'db_root_dir = ./db/n1'"),
+        ('"./db/n1"', '"C:\\data"', "Unescaped '\\' in a string (at line 8"),
+        ("{ id = 2", "{ id =\n2", "line 6, column 9); correct '  { id ='"),
+        ('"./db/n1"', "[", "at end of document"),
+        ('"./db/n1"', "x" * 100_000, "correct 'db_root_dir = xxx"),
+        ('"./db/n1"', "[" * 100_000, "nested more than"),
+        ('"./db/n1"', "1" * 100_000, "Exceeds the limit"),
+        ("node_id", "a." * 100_000 + "a", "key has more than"),
     ],
+    ids=lambda text: text[:20],
 )
-def test_syntax_error_names_the_likely_cause(old, new, why):
+def test_syntax_error_shows_the_line(old, new, why):
     message = error_of(file=FILE.replace(old, new))
-    assert "invalid TOML" in message
+    assert message.startswith("n1.toml: invalid TOML: ")
     assert why in message
+    assert len(message) < 400
 
 
 # ------------------------------------------------------------------------------------------- errors

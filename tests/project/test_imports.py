@@ -52,7 +52,7 @@ def test_help_lists_the_summary_of_each_command() -> None:
         assert summary == root.get_command(None, name).get_short_help_str(limit=100)
 
 
-NOT_FOR_STORES = {"asyncio", "ssl", "uvloop", "email", "tomllib", "prometheus_client", "rich",
+NOT_FOR_STORES = {"asyncio", "ssl", "uvloop", "email", "tomli", "prometheus_client", "rich",
                   "cryptography", "dengine._core.http", "dengine._machines", "numpy"}  # fmt: skip
 NOT_FOR_NODES = {"rich", "cryptography", "opentelemetry", "dengine.client", "dengine._api",
                  "dengine._machines", "dengine._server.etcd"}  # fmt: skip

@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 from dengine._pyinstaller import hook_directories
+from tests.project.test_imports import loaded
 from tests.support.cluster import ROOT
 
 FOUND_ANYWAY = {"collections", "msgspec", "dengine.errors", *sys.builtin_module_names}
@@ -25,3 +26,9 @@ def test_the_hook_lists_the_imports_of_compiled_modules():
     missing = imported - {*listed} - FOUND_ANYWAY - OPTIONAL
     assert not {name for name in missing if not name.startswith("dengine._core")}
     assert "dengine._core.base.cython_runtime" in listed
+
+
+def test_the_hook_lists_the_compiled_module_of_tomli():
+    [directory] = hook_directories()
+    listed = runpy.run_path(str(Path(directory, "hook-dengine.py")))["hiddenimports"]
+    assert {name for name in loaded("import tomli") if name.endswith("__mypyc")} <= {*listed}

@@ -52,7 +52,7 @@ def db(request):
 
 def test_environment_has_only_the_pure_wheel():
     assert "site-packages" in dengine.__file__
-    for name in ("dengine._core", "uvloop", "lz4", "cryptography", "prometheus_client"):
+    for name in ("dengine._core", "uvloop", "lz4", "cryptography", "prometheus_client", "tomli"):
         assert find_spec(name) is None
 
 
