@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from dengine._security.tls import covers, hosts_of, is_issued_by
+from dengine._system.text import read_text
 from dengine.errors import ConfigError
 
 AUTHORITY = "ca"
@@ -169,10 +170,14 @@ def authority(directory: Path, texts: dict[str, str]) -> Signer:
             "certificates with this CA, or choose another directory"
         )
     if path.exists():
+        pem, key_pem = (
+            read_text(file, "choose another directory", is_pem=True).encode()
+            for file in (path, key_path)
+        )
         try:
-            loaded = serialization.load_pem_private_key(key_path.read_bytes(), None)
+            loaded = serialization.load_pem_private_key(key_pem, None)
             assert isinstance(loaded, ec.EllipticCurvePrivateKey)
-            signer = Signer(x509.load_pem_x509_certificate(path.read_bytes()), loaded)
+            signer = Signer(x509.load_pem_x509_certificate(pem), loaded)
         except (AssertionError, TypeError, ValueError) as error:
             raise ConfigError(
                 f"{path} and {key_path} are not a CA created by `dengine "

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
 from dengine._system.logs import LogRateLimiter, with_count
+from dengine._system.text import MAX_CHARACTERS, read_text
 from dengine.config._schema import split_address
 from dengine.errors import ConfigError
 
@@ -189,7 +190,8 @@ class Identity:
         found = hashlib.sha256()
         for path in self.files().values():
             try:
-                found.update(Path(path).read_bytes())
+                with open(path, "rb") as file:
+                    found.update(file.read(MAX_CHARACTERS))
             except OSError as error:
                 found.update(str(error.errno).encode())
         return found.digest()
@@ -197,13 +199,9 @@ class Identity:
     def _load(self) -> Contexts:
         for name, path in self.files().items():
             try:
-                with open(path, "rb"):
-                    pass
-            except OSError as error:
-                raise ConfigError(
-                    f"tls.{name} = {path}: {error.strerror}; expected a PEM file, "
-                    "which `dengine certificates` can create"
-                ) from None
+                read_text(path, "specify a PEM file, as from `dengine certificates`", is_pem=True)
+            except ConfigError as error:
+                raise ConfigError(f"tls.{name} = {error}") from None
         try:
             return self._build_contexts()
         except OSError as error:  # a file disappeared in the meantime

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from dengine._model.names import CA, CERTIFICATE, KEY, TOKEN, TOKEN_FILE
+from dengine._system.text import read_text
 from dengine.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -118,12 +119,7 @@ def loading(what: str, advice: str, *files: str) -> Iterator[None]:
         yield
     except OSError as error:  # includes SSLError
         for file in named:
-            try:
-                Path(file).open("rb").close()
-            except OSError as unreadable:
-                raise ConfigError(
-                    f"{file}: {unreadable.strerror}; specify a PEM file that this user can read"
-                ) from None
+            read_text(file, "specify a PEM file that this user can read", is_pem=True)
         reason = getattr(error, "reason", None)
         why = f" ({reason.replace('_', ' ').lower()})" if reason else ""
         raise ConfigError(f"{', '.join(named)}: found no {what}{why}; {advice}") from None
@@ -177,19 +173,13 @@ def load_credentials(
 @lru_cache(32)
 def read_token(file: str, _: int) -> str:
     """Read a token file, or raise ConfigError. Its `stamp` is part of the cache key."""
-    try:
-        return clean_token(Path(file).read_text(encoding="utf-8-sig"))
-    except (OSError, ValueError) as error:
-        raise ConfigError(
-            f"{file}: cannot read the token: "
-            f"{getattr(error, 'strerror', None) or 'not a text file'}"
-        ) from None
+    return clean_token(read_text(file, "specify a file with a token"), f"the token in {file}")
 
 
-def clean_token(token: str) -> str:
+def clean_token(token: str, what: str = "the token") -> str:
     token = token.strip().removeprefix("Bearer ").strip()
     if not token.isascii() or any(c.isspace() or not c.isprintable() for c in token):
         raise ConfigError(
-            "the token contains whitespace or invalid characters; copy it again, as one word"
+            f"{what} contains whitespace or invalid characters; copy it again, as one word"
         )
     return token

@@ -118,6 +118,7 @@ GOOD = FILE.replace('"./db/n1"', '"./db/n1"  # ü')
     [
         b"\xef\xbb\xbf" + GOOD.encode(),
         GOOD.replace("\n", "\r\n").encode(),
+        GOOD.replace("\n", "\r").encode(),
         GOOD.replace("[cluster]", "[CLUSTER]").encode(),
         GOOD.replace("node_id", "Node-ID").replace("{ id", "{ ID").encode(),
         GOOD.replace("node_id = 1", 'node_id = "1"').encode(),
@@ -125,7 +126,7 @@ GOOD = FILE.replace('"./db/n1"', '"./db/n1"  # ü')
         .replace('9081" }', '9081",\n}')
         .encode(),
     ],
-    ids=["bom", "windows", "section", "keys", "quotes", "table"],
+    ids=["bom", "windows", "mac", "section", "keys", "quotes", "table"],
 )
 def test_variations_in_encoding_case_and_quoting_are_accepted(tmp_path, data):
     (tmp_path / "n1.toml").write_bytes(data)
@@ -347,12 +348,14 @@ def test_unreadable_file(tmp_path):
     (tmp_path / "mark.toml").write_bytes(FILE.encode("utf-16-le"))
     (tmp_path / "sqlite.toml").write_bytes(b"SQLite format 3\0\x10\0")
     (tmp_path / "bytes.toml").write_bytes(b"\n\xff")
+    (tmp_path / "large.toml").write_text("#" * (5 << 20))
     for path, reason in (
         (tmp_path / "none", "No such file"),
-        (tmp_path / "utf16", "as UTF-16"),
-        (tmp_path / "mark", "as UTF-16"),
-        (tmp_path / "sqlite", "not a text file"),
-        (tmp_path / "bytes", "invalid UTF-8 at byte 1, line 2; save it as"),
+        (tmp_path / "utf16", r"line 1 is not UTF-8 \(saved as UTF-16"),
+        (tmp_path / "mark", "is not UTF-8"),
+        (tmp_path / "sqlite", "line 1 is not UTF-8.* or specify a .toml file"),
+        (tmp_path / "bytes", "line 2 is not UTF-8.*; save it as UTF-8"),
+        (tmp_path / "large", "larger than 4 MiB"),
     ):
         with pytest.raises(ConfigError, match=reason) as e:
             config.load(path, environ={})
