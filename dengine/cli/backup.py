@@ -42,15 +42,10 @@ from dengine.cli.snapshot import request_snapshot
 from dengine.cli.transfer import PROBE_S
 
 CHUNK_BYTES = 1 << 20
+HEADER_BYTES = 4096  # of a snapshot; a compressed backup can be shorter
 INDEX = slice(32, 40)  # the bytes of SnapshotHeader.index, see _core/snapshot/file.pxd
 SNAPSHOT_POLL_S = 0.005  # poll interval while a snapshot is being written
 COPY = "restore.new"  # temporary copy of a backup read from standard input, in the new directory
-DECOMPRESSORS = {
-    b"\x1f\x8b": "gunzip",
-    b"BZh": "bunzip2",
-    b"\xfd7zX": "unxz",
-    b"(\xb5/\xfd": "unzstd",
-}
 URL = re.compile(r"\w+://.*|(\[[^/]+\]|[^/:]*):[0-9]+(/.*)?")
 
 
@@ -426,22 +421,12 @@ def restore_into(file: str, name: str, data_dir: Directory, setup: Setup) -> dic
         with Bar("restore", os.path.getsize(file)) as bar:
             return restore_snapshot(os.fsencode(os.path.realpath(file)), data_dir.files, setup, bar)
     except errors.CorruptionError:
-        if decompress := decompressor_of(file):
-            raise errors.StorageError(
-                f"the backup is compressed; run `{decompress} < FILE | dengine restore - DIR`"
-            ) from None
-        if not has_foreign_header(file):
+        if os.path.getsize(file) >= HEADER_BYTES and not has_foreign_header(file):
             raise
         raise errors.StorageError(
-            f"{name} is not a dengine backup; specify a file created by `dengine backup`"
+            f"{name} is not a dengine backup; specify a complete file created by "
+            "`dengine backup`; if it is compressed, unpack it first"
         ) from None
-
-
-def decompressor_of(file: str) -> str:
-    """Return the program that decompresses the file, or "" if it is not compressed."""
-    with open(file, "rb") as source:
-        head = source.read(4)
-    return next((program for magic, program in DECOMPRESSORS.items() if head.startswith(magic)), "")
 
 
 def require_empty(directory: str) -> None:

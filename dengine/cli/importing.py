@@ -33,14 +33,6 @@ if TYPE_CHECKING:
 PUT_BYTES = 100  # more than the JSON around a put with a TTL
 BATCH_BYTES = MAX_CHANGES * PUT_BYTES  # within every default limit
 SPARE_BYTES = 8192  # of a line, for the key and the syntax
-# The first bytes of a compressed file, and a command that prints its contents.
-DECOMPRESSORS = {
-    b"\x1f\x8b": "gzip -dc",
-    b"BZh": "bzip2 -dc",
-    b"\xfd7zX": "xz -dc",
-    b"\x28\xb5\x2f\xfd": "zstd -dc",
-    b"PK\x03\x04": "unzip -p",
-}
 ONE_PER_LINE = 'write one JSON object on each line, such as {"key": "a", "value": "1"}'
 # By a part of msgspec's message, as its errors have no attributes. The first match wins.
 REMEDIES = {
@@ -125,7 +117,7 @@ class Writer:
     def write_file(self, source: io.BufferedReader) -> None:
         value_bytes = self.max_value_bytes()
         size = os.fstat(source.fileno()).st_size if source.seekable() else None
-        encoding = encoding_of(source.peek(4)[:4])
+        encoding = json.detect_encoding(source.peek(4)[:4])
         done = 0  # bytes
         # Invalid characters become surrogates, so that the error comes with their own line.
         invalid = "surrogateescape" if encoding.startswith("utf-8") else "surrogatepass"
@@ -181,16 +173,6 @@ class Writer:
                     batch[put.key] = put.value
 
 
-def encoding_of(start: bytes) -> str:
-    """Return the encoding of a file with these first bytes, or raise RequestError."""
-    for magic, command in DECOMPRESSORS.items():
-        if start.startswith(magic):
-            raise errors.RequestError(
-                f"line 1: the file is compressed; use `{command} FILE | dengine import -`"
-            )
-    return json.detect_encoding(start)
-
-
 def batches(text: io.TextIOWrapper, value_bytes: int) -> Iterator[list[Put]]:
     """Yield the file's keys. Raise RequestError for a bad line, after those before it."""
     longest = len("\\u0000") * (value_bytes + SPARE_BYTES)
@@ -221,7 +203,8 @@ def batches(text: io.TextIOWrapper, value_bytes: int) -> Iterator[list[Put]]:
     if puts:
         yield puts
     if problem:
-        raise errors.RequestError(f"line {number + 1}: {problem}")
+        unpack = "" if number else "; if the file is compressed, unpack it first"
+        raise errors.RequestError(f"line {number + 1}: {problem}{unpack}")
 
 
 class Line(msgspec.Struct, forbid_unknown_fields=True, gc=False):

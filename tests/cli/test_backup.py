@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import gzip
 import os
 import resource
 import signal
@@ -588,3 +589,13 @@ def test_deleted_prefix_is_recovered_as_the_manual_says(tmp_path, monkeypatch):
         environment = os.environ | {"DENGINE_ENDPOINT": url, "PYTHONPATH": str(ROOT)}
         subprocess.run(["sh", "-c", script], env=environment, check=True)
         assert [value for _, value in db.items()] == [b"tea", b"milk", b"new", b"new"]
+
+
+@pytest.mark.parametrize("value_bytes", [1, 10_000], ids=["shorter than a header", "longer"])
+def test_compressed_backup_must_be_unpacked(tmp_path: Path, value_bytes: int) -> None:
+    with dengine.open(tmp_path / "old") as store:
+        store["k"] = os.urandom(value_bytes)
+        (tmp_path / "b.gz").write_bytes(gzip.compress(Path(store.snapshot()).read_bytes()))
+    refused = run("restore", tmp_path / "b.gz", tmp_path / "new")
+    assert refused.exit_code == 1
+    assert "if it is compressed, unpack it first" in refused.output

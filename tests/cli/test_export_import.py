@@ -293,10 +293,10 @@ def test_bad_line_ends_the_import(db: library.Client, file: Path, name: str) -> 
     assert dict(db.items()) == {b"a": b"1"}
 
 
-@pytest.mark.parametrize(("module", "tool"), [(gzip, "gzip"), (bz2, "bzip2"), (lzma, "xz")])
-def test_compressed_file(db: library.Client, file: Path, module: Any, tool: str) -> None:
+@pytest.mark.parametrize("module", [gzip, bz2, lzma])
+def test_compressed_file(db: library.Client, file: Path, module: Any) -> None:
     file.write_bytes(module.compress(FIRST))
-    assert f"is compressed; use `{tool} -dc" in dengine("import", file, status=1).stderr
+    assert "is compressed, unpack it first" in dengine("import", file, status=1).stderr
 
 
 def test_endless_line(db: library.Client) -> None:

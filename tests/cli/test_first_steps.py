@@ -91,7 +91,7 @@ def test_documented_steps_restore_a_backup_into_a_cluster(tmp_path: Path) -> Non
     cluster = Cluster(tmp_path)
     first, *others = nodes = [cluster.join(i) for i in (1, 2, 3)]
     health = ("--health", ",".join(f"127.0.0.1:{node.health}" for node in nodes))
-    assert "gunzip" in output("restore", tmp_path / "b.gz", first.data, status=1)
+    assert "unpack it first" in output("restore", tmp_path / "b.gz", first.data, status=1)
     assert "the backup first" in output("restore", first.data, backup, status=1)
     output("restore", backup, first.data)
     try:
