@@ -7,7 +7,7 @@ import json
 import os
 import signal
 from collections.abc import Iterator
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
@@ -34,17 +34,6 @@ PUT_BYTES = 100  # more than the JSON around a put with a TTL
 BATCH_BYTES = MAX_CHANGES * PUT_BYTES  # within every default limit
 SPARE_BYTES = 8192  # of a line, for the key and the syntax
 ONE_PER_LINE = 'write one JSON object on each line, such as {"key": "a", "value": "1"}'
-# By a part of msgspec's message, as its errors have no attributes. The first match wins.
-REMEDIES = {
-    "unknown field": "use only key or key_base64, value or value_base64, and ttl",
-    "$.ttl": "give the seconds as a positive number without quotes, or leave the ttl out",
-    "got `null`": "replace null with a string, or remove the line",
-    "trailing comma": "remove the comma",
-    "_base64": "write it as a string in standard base64, with padding",
-    "Expected `str`": "write it as a JSON string, in double quotes",
-    "got `array`": "write one object on each line, as `jq -c '.[]' FILE` does for an array",
-    "escape": "write a backslash as \\\\",
-}
 
 
 class Put(msgspec.Struct, gc=False):
@@ -223,7 +212,7 @@ def parse(line: str) -> tuple[bytes, bytes, float | None]:
     try:
         found = decode(line)
     except msgspec.DecodeError as error:
-        raise ValueError(diagnose(line, str(error))) from None
+        raise ValueError(f"{error!s:.200}; {ONE_PER_LINE}") from None
     key = found.key_base64 if found.key is UNSET else found.key.encode()
     value = found.value_base64 if found.value is UNSET else found.value.encode()
     if key is UNSET or value is UNSET:
@@ -241,30 +230,3 @@ def parse(line: str) -> tuple[bytes, bytes, float | None]:
     ):
         raise ValueError("the object has more than one key, value or ttl; keep one of each")
     return key, value, None if found.ttl is UNSET else found.ttl
-
-
-def diagnose(line: str, message: str) -> str:
-    """Return what is wrong with a line that msgspec has refused with `message`, and the remedy."""
-    if half := lone_surrogate(line):  # near the end of a line, msgspec calls it truncated
-        return (
-            f"\\u{ord(half):x} is half of a surrogate pair, as in text that was cut within an "
-            "emoji; remove it, or add the other half"
-        )
-    if message.endswith("truncated"):
-        if line.rstrip().endswith(("{", ",")) and line.endswith("\n"):
-            return "the object does not end on this line; join its lines, as `jq -c . FILE` does"
-        return "the JSON is truncated (is the file incomplete?); complete the line, or export again"
-    if "invalid character" in message and ("NaN" in line or "Infinity" in line):
-        return f"{message}; JSON has no NaN or Infinity, so quote such a value, and omit such a ttl"
-    remedy = next((text for part, text in REMEDIES.items() if part in message), ONE_PER_LINE)
-    return f"{message:.200}; {remedy}"
-
-
-def lone_surrogate(line: str) -> str:
-    """Return the first unpaired surrogate in a line of otherwise valid JSON, or ""."""
-    with suppress(ValueError, RecursionError):
-        try:
-            json.dumps(json.loads(line), ensure_ascii=False).encode()
-        except UnicodeEncodeError as error:
-            return error.object[error.start]
-    return ""

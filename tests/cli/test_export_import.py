@@ -254,7 +254,7 @@ def test_utf16_on_standard_input(db: library.Client) -> None:
 
 BAD = {
     "not JSON": (b"a\t1", "JSON is malformed"),
-    "truncated": (b'{"key": "b", "value": "2"', "is the file incomplete"),
+    "truncated": (b'{"key": "b", "value": "2"', "truncated"),
     "two objects": (FIRST.strip() * 2, "trailing characters"),
     "array": (b"[" * 100_000, "Expected `object`"),
     "unknown": (b'{"key": "b", "value": "2", "lease": 5}', "unknown field `lease`"),
@@ -268,11 +268,11 @@ BAD = {
     "base64": (b'{"key": "b", "value_base64": "M!=="}', "Invalid base64"),
     "Latin-1": (b'{"key": "b", "value": "\xe9"}', "save the file as UTF-8"),
     "surrogate": (b'{"key": "b", "value": "\\udc80 and more"}', "surrogate"),
-    "cut emoji": (rb'{"key": "b", "value": "\ud83d"}', r"\ud83d is half of a surrogate pair"),
-    "indented": (b'{\n  "key": "b",\n  "value": "2"\n}', "join its lines"),
-    "backslash": (rb'{"key": "b", "value": "C:\data"}', "write a backslash as"),
+    "cut emoji": (rb'{"key": "b", "value": "\ud83d"}', "truncated"),
+    "indented": (b'{\n  "key": "b",\n  "value": "2"\n}', "one JSON object on each line"),
+    "backslash": (rb'{"key": "b", "value": "C:\data"}', "invalid escape"),
     "ttl as text": (b'{"key": "b", "value": "2", "ttl": "5"}', "`$.ttl`"),
-    "endless ttl": (b'{"key": "b", "value": "2", "ttl": Infinity}', "omit such a ttl"),
+    "endless ttl": (b'{"key": "b", "value": "2", "ttl": Infinity}', "invalid character (byte 34)"),
     "ttl 0": (b'{"key": "b", "value": "2", "ttl": 0}', "`$.ttl`"),
     "long ttl": (b'{"key": "b", "value": "2", "ttl": 1e12}', "100 years"),
     "empty key": (b'{"key": "", "value": "2"}', "empty"),
@@ -289,6 +289,7 @@ def test_bad_line_ends_the_import(db: library.Client, file: Path, name: str) -> 
     assert message.startswith("dengine: line 3: ")
     assert message.endswith("; 1 key was written\n")
     assert reason in message
+    assert "compressed" not in message
     assert "nothing was changed" not in message.lower()
     assert dict(db.items()) == {b"a": b"1"}
 
@@ -377,7 +378,7 @@ def test_import_into_a_full_disk(tmp_path: Path, file: Path) -> None:
 # --------------------------------------------------------------------------------- export: failures
 def assert_import_refuses(output: bytes, file: Path) -> None:
     file.write_bytes(output)
-    assert "is the file incomplete" in dengine("import", file, status=1).stderr
+    assert "truncated" in dengine("import", file, status=1).stderr
 
 
 @pytest.mark.long
