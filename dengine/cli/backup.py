@@ -302,10 +302,9 @@ def take_snapshot(urls: list[str], timeout: float) -> tuple[str, int]:
                 raise
             print_error(f"warning: skipping {url}: {str(error).partition(';')[0]}")
             continue
-        taken = url, info.get("snapshot", 0)
-        if info.get("up_to_date", info.get("leader") != 0):  # 0.3 does not check
-            return taken
-        stale[taken] = info.get("revision", 0)
+        if info["up_to_date"]:
+            return url, info["snapshot"]
+        stale[url, info["snapshot"]] = info["revision"]
     url, index = max(stale, key=lambda taken: stale[taken])
     warn_stale(url)
     return url, index

@@ -230,7 +230,8 @@ def serve_snapshot(peer: Peer, snapshot: bytes, size: int, index: int = 2) -> st
 
     def respond(handler: Handler) -> bool:
         if handler.command == "POST":
-            handler.answer(200, b'{"node_id": 1, "snapshot": %d, "revision": 3}' % index)
+            info = b'{"node_id": 1, "snapshot": %d, "revision": 3, "up_to_date": true}' % index
+            handler.answer(200, info)
             return True
         handler.send_response(200)
         handler.send_header("Content-Length", str(size))
