@@ -140,7 +140,10 @@ def save(source: str, file: str, timeout: float) -> None:
         if os.path.isdir(source):
             from_directory(source, new)
         else:
-            from_node(source, new, timeout)
+            with open(new, "wb") as out:
+                out.writelines(download(source, timeout))
+        with open(new, "rb") as written:
+            fsync(written.fileno())
         with Bar("verify", os.path.getsize(new)) as bar:
             info = Reader().snapshot(os.fsencode(new), bar)
         publish(new, file)
@@ -191,7 +194,6 @@ def from_directory(directory: str, new: str) -> None:
             return
     with open_snapshot(directory) as snapshot, open(new, "wb") as out:
         shutil.copyfileobj(snapshot, out, CHUNK_BYTES)
-    fsync_file(new)
 
 
 def open_snapshot(directory: str) -> BinaryIO:
@@ -239,13 +241,6 @@ def open_store(directory: str) -> Iterator[tuple[Directory, LocalStore]]:
             yield data_dir, store
         finally:
             control.close(driver)
-
-
-def from_node(url: str, new: str, timeout: float) -> None:
-    with open(new, "wb") as out:
-        for chunk in download(url, timeout):
-            out.write(chunk)
-    fsync_file(new)
 
 
 def chunks_of(source: str, timeout: float) -> Iterator[bytes]:
@@ -316,14 +311,6 @@ def warn_stale(source: str) -> None:
         "cannot catch up with it; see `dengine status`, and list the health ports of all "
         "nodes, separated by commas"
     )
-
-
-def fsync_file(file: str) -> None:
-    fd = os.open(file, os.O_RDONLY)
-    try:
-        fsync(fd)
-    finally:
-        os.close(fd)
 
 
 election_timeout_option = click.option(
