@@ -8,8 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import socket
 import threading
+import traceback
+
+from aiohappyeyeballs import start_connection
 
 from dengine._system.threads import start_thread
 
@@ -23,50 +27,20 @@ async def connect(host: str, port: int) -> socket.socket:
 
     Raises OSError, or UnicodeError for an invalid host name.
     """
-    remaining = await addresses_of(host)
-    attempts: set[asyncio.Task[socket.socket]] = set()
-    ended: set[asyncio.Task[socket.socket]] = set()
-    errors: list[BaseException] = []
+    found = [
+        socket.getaddrinfo(address, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)[0]
+        for address in await addresses_of(host)
+    ]
     try:
-        while remaining or attempts:
-            if remaining:
-                attempts.add(asyncio.create_task(_connect(remaining.pop(0), port)))
-            ended, attempts = await asyncio.wait(
-                attempts, timeout=NEXT_S if remaining else None, return_when=asyncio.FIRST_COMPLETED
-            )
-            good = [task for task in ended if not task.exception()]
-            attempts |= set(good[1:])
-            if good:
-                return good[0].result()
-            errors += filter(None, [task.exception() for task in ended])
-        # Prefer "connection refused" (the node is down) to an error about ::1 without IPv6.
-        raise next((e for e in errors if isinstance(e, ConnectionRefusedError)), errors[-1])
-    finally:
-        errors.clear()  # these two would form a cycle with the exception's traceback
-        ended.clear()
-        for task in attempts:
-            task.cancel()
-            task.add_done_callback(_close)
-
-
-async def _connect(address: str, port: int) -> socket.socket:
-    family, kind, protocol, _, where = socket.getaddrinfo(
-        address, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST
-    )[0]
-    connection = socket.socket(family, kind, protocol)
-    try:
-        connection.setblocking(False)
-        await asyncio.get_running_loop().sock_connect(connection, where)
-    except BaseException:
-        connection.close()
+        connection = await start_connection(found, happy_eyeballs_delay=NEXT_S)
+    except OSError as error:
+        traceback.clear_frames(error.__traceback__)  # a cycle there would keep a closed node's data
         raise
+    # The library drops a cancellation that arrives while it ends the attempts that lost.
+    if (task := asyncio.current_task()) and task.cancelling():
+        connection.close()
+        raise asyncio.CancelledError
     return connection
-
-
-def _close(task: asyncio.Task[socket.socket]) -> None:
-    """Close a connection that lost the race."""
-    if not task.cancelled() and not task.exception():
-        task.result().close()
 
 
 async def addresses_of(host: str) -> list[str]:
@@ -126,4 +100,5 @@ def reason(error: BaseException) -> str:
         return "invalid host name"
     if isinstance(error, OSError) and error.errno is not None and error.errno > 0:
         return os.strerror(error.errno)
-    return str(error) or type(error).__name__
+    numbers = dict.fromkeys(re.findall(r"\[Errno (\d+)\]", str(error)))  # of several addresses
+    return ", ".join(os.strerror(int(n)) for n in numbers) or str(error) or type(error).__name__

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import gc
 import os
 import socket
 import subprocess
 import sys
+import weakref
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import count
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -163,34 +167,103 @@ def test_name_resolution_is_retried(
 
 
 # --------------------------------------------------------------------------------------- connecting
-@pytest.mark.long
-def test_all_addresses_of_a_name_are_tried(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The first address hangs, the second refuses, and the third accepts."""
-    numbers = ["192.0.2.7", "127.0.0.2", LOOPBACK]
-    connect = resolver._connect
+both_loops = pytest.mark.parametrize("uv", [True, False], ids=["uvloop", "asyncio"])
+SILENT, REFUSING = "127.0.0.2", "127.0.0.3"
 
+
+def resolve_to(monkeypatch: pytest.MonkeyPatch, *numbers: str) -> None:
     async def addresses(_: str) -> list[str]:
         return list(numbers)
 
-    async def one(number: str, port: int) -> socket.socket:
-        if number == "192.0.2.7":
-            await asyncio.Event().wait()
-        return await connect(number, port)
+    monkeypatch.setattr(resolver, "addresses_of", addresses)
 
-    async def main() -> None:
-        with socket.create_server((LOOPBACK, 0)) as server:
-            port = server.getsockname()[1]
-            async with asyncio.timeout(5):
-                connection = await resolver.connect("several", port)
-            assert connection.getpeername() == (LOOPBACK, port)
-            connection.close()
-        del numbers[0]
-        with pytest.raises(ConnectionRefusedError):
+
+@pytest.fixture
+def port() -> Iterator[int]:
+    """A port that accepts at LOOPBACK. At SILENT its backlog is full, so connecting hangs."""
+    [port] = free_ports(1)
+    with (
+        socket.create_server((LOOPBACK, port)),
+        socket.create_server((SILENT, port), backlog=0),
+        socket.create_connection((SILENT, port)),
+    ):
+        yield port
+
+
+@both_loops
+def test_all_addresses_of_a_name_are_tried(
+    monkeypatch: pytest.MonkeyPatch, port: int, uv: bool
+) -> None:
+    resolve_to(monkeypatch, SILENT, REFUSING, LOOPBACK)
+    with run(resolver.connect("several", port), uv) as connection:
+        assert connection.getpeername() == (LOOPBACK, port)
+
+
+@both_loops
+@pytest.mark.parametrize("first", ["127.0.0.4", "::1"])
+def test_refusal_is_reported_among_the_errors_of_several_addresses(
+    monkeypatch: pytest.MonkeyPatch, port: int, first: str, uv: bool
+) -> None:
+    """As on a machine without IPv6."""
+
+    class OnlyIpv4(socket.socket):
+        def __init__(self, family: int = -1, *more: Any, **named: Any) -> None:
+            if family == socket.AF_INET6:
+                raise OSError(errno.EAFNOSUPPORT, "no IPv6")
+            super().__init__(family, *more, **named)
+
+    monkeypatch.setattr(socket, "socket", OnlyIpv4)
+    resolve_to(monkeypatch, first, REFUSING)
+    with pytest.raises(OSError, match="Errno") as failed:
+        run(resolver.connect("several", port), uv)
+    other = f"{os.strerror(errno.EAFNOSUPPORT)}, " if first == "::1" else ""
+    assert resolver.reason(failed.value) == f"{other}Connection refused"
+
+
+@both_loops
+@pytest.mark.parametrize("numbers", [[REFUSING], [REFUSING, "127.0.0.4"]], ids=["one", "two"])
+def test_failure_keeps_the_caller_in_no_cycle(
+    monkeypatch: pytest.MonkeyPatch, port: int, numbers: list[str], uv: bool
+) -> None:
+    async def dial(node: object) -> None:
+        with suppress(ConnectionRefusedError):
             await resolver.connect("several", port)
 
-    monkeypatch.setattr(resolver, "addresses_of", addresses)
-    monkeypatch.setattr(resolver, "_connect", one)
-    run(main())
+    async def main() -> None:
+        nodes = [asyncio.Event()]
+        reference = weakref.ref(nodes[0])
+        await dial(nodes.pop())
+        await asyncio.sleep(0)
+        assert reference() is None
+
+    resolve_to(monkeypatch, *numbers)
+    gc.disable()
+    try:
+        run(main(), uv)
+    finally:
+        gc.enable()
+
+
+@both_loops
+def test_connecting_can_be_cancelled_at_any_turn(
+    monkeypatch: pytest.MonkeyPatch, port: int, uv: bool
+) -> None:
+    """A node that missed the cancellation would go on dialling, and never close."""
+
+    async def main() -> None:
+        for turns in count():
+            task = asyncio.create_task(resolver.connect("several", port))
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            if not task.cancel():
+                task.result().close()
+                break
+            await asyncio.wait([task])
+            assert task.cancelled()
+
+    resolve_to(monkeypatch, SILENT, LOOPBACK)
+    monkeypatch.setattr(resolver, "NEXT_S", 1e-9)
+    run(main(), uv)
 
 
 @pytest.mark.parametrize(
