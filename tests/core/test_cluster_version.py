@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+
 import pytest
 
 from dengine._core.base.interfaces import Status
@@ -139,3 +141,23 @@ def test_replay_applies_a_transaction_whose_estimate_was_too_low_at_version_2(ma
     then = [{"delete": {"key": b"q/1"}}, *[{"items": {"prefix": b"q/", "limit": 1}}] * 5000]
     assert wait_for(c, c.txn(0, [], then, [])) == [OK]
     assert [*replayed(c)] == [b"q/2"]
+
+
+@pytest.mark.parametrize("power", [False, True], ids=["kill", "power"])
+@pytest.mark.parametrize("victims", ["leader", "all"])
+def test_rise_survives_a_crash_at_each_moment(make, victims, power):
+    for delay_us in itertools.count(0, 200):
+        c = make(version=1)
+        write(c, 3)
+        upgrade(c, 0, 1, 2)
+        assert c.run_until(lambda c=c: c.leader() >= 0, 5 * SECOND)
+        leader = c.leader()
+        c.run_for(delay_us)
+        is_over = versions(c) == [5] * 3
+        for node in [leader] if victims == "leader" else range(3):
+            c.kill(node, power=power)
+            c.boot(node)
+        assert (converge(c).revision, versions(c)) == (3, [5] * 3)
+        if is_over:
+            break
+    assert delay_us > 1000
