@@ -13,7 +13,6 @@ from click.core import ParameterSource
 
 from dengine import errors
 from dengine._model.arguments import CONSISTENCIES
-from dengine._model.compat import merge_conditions
 from dengine._system import stdio
 from dengine._system.threads import start_thread
 from dengine.cli.arguments import SECONDS, TextCommand, bytes_of
@@ -87,8 +86,10 @@ def put(
 
     If VALUE is -, it is read from standard input.
     """
+    if if_match and if_none_match:
+        raise click.UsageError("--if-match and --if-none-match are mutually exclusive.")
     data = standard_input() if value == "-" else bytes_of(value)
-    if_revision = merge_conditions(None, if_match, if_none_match)
+    if_revision = 0 if if_none_match else if_match
     with open_writer(endpoint, timeout) as db:
         revision = db.put(
             bytes_of(key), data, if_revision=if_revision, ttl=ttl, lease=lease, timeout=timeout
@@ -141,7 +142,7 @@ def delete(key: str, if_match: int | None, prefix: bool, endpoint: str, timeout:
         click.echo(deleted)
         return
     with open_client(endpoint, timeout, write=True) as client:
-        if not client.delete(bytes_of(key), if_match=if_match):
+        if not client.delete(bytes_of(key), if_revision=if_match):
             _missing(client, key)
 
 

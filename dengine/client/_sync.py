@@ -9,10 +9,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from dengine._api._sync import Database
 from dengine._api.docstrings import copy_docstrings
 from dengine._model import compat
-from dengine._model.arguments import Duration, Fence, LeaseOrId, as_bytes
+from dengine._model.arguments import Fence, as_bytes
 from dengine._model.types import (
     Bytes,
-    Consistency,
     Entry,
     Event,
     Write,
@@ -46,9 +45,6 @@ class Client(HttpBackend, Database):
 
     A client can be pickled. The pickle holds its settings and no connections. It contains the
     token, unless that comes from a file, so keep it secret.
-
-    The spellings of version 0.1 still work: `if_match` and `if_none_match` for `if_revision`, and a
-    consistency as the second argument of `get` and `entry`.
 
     Raises ConfigError for invalid arguments.
 
@@ -99,56 +95,6 @@ class Client(HttpBackend, Database):
         """Close idle connections now, and the others when their calls end."""
         self._close()
         self._renewer.join()
-
-    # ------------------------------------------------ methods that also accept the spellings of 0.1
-    def put(
-        self,
-        key: Bytes,
-        value: Bytes,
-        *,
-        if_revision: int | None = None,
-        ttl: Duration | None = None,
-        lease: LeaseOrId | None = None,
-        fence: Fence | None = None,
-        timeout: float | None = None,
-        if_match: int | None = None,
-        if_none_match: bool = False,
-    ) -> int:
-        if if_match is not None or if_none_match:
-            if_revision = compat.merge_conditions(if_revision, if_match, if_none_match)
-        return self._request(kv.put(key, value, if_revision, ttl, lease, fence), timeout)
-
-    if not TYPE_CHECKING:  # the signature is unchanged
-
-        def get(
-            self,
-            key: Bytes,
-            default: T | None = None,
-            *,
-            consistency: Consistency | None = None,
-            timeout: float | None = None,
-        ) -> bytes | T | None:
-            if isinstance(default, str):
-                default, consistency = compat.split_default(default, consistency)
-            return self._request(kv.get(key, default, consistency), timeout)
-
-    def entry(
-        self, key: Bytes, consistency: Consistency | None = None, *, timeout: float | None = None
-    ) -> Entry | None:
-        return self._request(kv.entry(key, consistency), timeout)
-
-    def delete(
-        self,
-        key: Bytes,
-        *,
-        if_revision: int | None = None,
-        fence: Fence | None = None,
-        timeout: float | None = None,
-        if_match: int | None = None,
-    ) -> bool:
-        if if_match is not None:
-            if_revision = compat.merge_conditions(if_revision, if_match, False)
-        return self._request(kv.delete(key, if_revision, fence), timeout)
 
     # ------------------------------------------------------------------------------------ backend
     def _pop_any_key(self, key: bytes) -> bytes | None:

@@ -67,6 +67,7 @@ def test_keys_and_values_may_begin_with_a_dash(peer, text):
     assert dengine("get", *at, text).stdout == text
     assert dengine("delete", text, "--timeout=3", *at).exit_code == 0
     assert dengine("put", *at, "--if-none-match", "--", "--endpoint", "--").exit_code == 0
+    assert dengine("put", *at, "--if-none-match", "--if-match", "1", "k", "v").exit_code == 2
     assert peer.store == {b"--endpoint": (b"--", 3)}
 
 

@@ -58,26 +58,13 @@ def test_forked_child_uses_its_own_connection(kind, peer):
     assert ports[0] == ports[2] != ports[1]
 
 
-def test_legacy_condition_arguments(peer):
-    with Client(peer.url) as client:
-        first = client.put("k", "1", if_none_match=True)
-        with pytest.raises(errors.ConflictError, match="'k' already exists, at revision 1") as e:
-            client.put("k", "2", if_none_match=True)
-        with pytest.raises(errors.ConflictError):
-            client.put("k", "2", if_match=0)  # the same as if_revision=0
-        with pytest.raises(TypeError, match="bytes or str, not int"):
-            client.put("k", 2)
-        assert e.value.revision == first
-        second = client.put("k", "2", if_match=first)
-        with pytest.raises(errors.ConflictError):
-            client.delete("k", if_match=first)
-        assert client.delete("k", if_match=second)
-
-
 def test_arguments_shared_with_store_and_engine(kind, peer, client_clock):
     with kind(peer.url) as client:
         assert client.get("k", b"none") == b"none"
         assert client.get("k", 7) == 7
+        assert client.get("k", "lease") == "lease"
+        with pytest.raises(TypeError, match="bytes or str, not int"):
+            client.put("k", 2)
         first = client.put("k", "1", if_revision=0)
         with pytest.raises(errors.ConflictError, match="'k' already exists, at revision 1"):
             client.put("k", "2", if_revision=0)
@@ -93,20 +80,6 @@ def test_arguments_shared_with_store_and_engine(kind, peer, client_clock):
         assert client_clock.now - started == pytest.approx(0.3, abs=0.01)
         with pytest.raises(ValueError, match=r"timeout.*not nan"):
             client.get("k", timeout=math.nan)
-
-
-def test_legacy_spellings(peer):
-    """A read policy as the second argument of `get` is still treated as the consistency."""
-    with Client(peer.url) as client:
-        with pytest.warns(DeprecationWarning, match="write consistency='lease'") as warned:
-            assert client.get("none", "lease") is None
-        assert warned[0].filename == __file__
-        assert peer.requests == ["GET /kv/none?consistency=lease"]
-        assert client.get("none", "other") == "other"
-        for more in ({"if_match": 1}, {"if_match": 1, "if_none_match": True}):
-            with pytest.raises(errors.RequestError, match="one valid condition"):
-                client.put("k", "v", if_revision=3, **more)
-        assert client.put("k", "v", if_revision=0, if_none_match=True) == 1
 
 
 def test_invalid_arguments_are_rejected_without_a_request(peer):

@@ -48,7 +48,6 @@ def test_update_copies_a_client_in_one_request(plain, tmp_path, monkeypatch):
     with dengine.Client(**plain) as client, dengine.open(tmp_path, strategy="MemFirst") as store:
         client.clear()
         client.update(a="1", b="2")
-        monkeypatch.delattr(dengine.Client, "get")
         monkeypatch.delattr(dengine.Database, "get")
         store.update(client)
         assert store == {"a": "1", "b": "2"}

@@ -207,7 +207,7 @@ def test_conflict_message_is_the_same_for_store_and_client(peer: Peer, tmp_path:
     with dengine.open(tmp_path / "s") as s, Client(peer.url) as client:
         for call in (
             lambda: s.put("k", "v", if_revision=3),
-            lambda: client.put("k", "v", if_match=3),
+            lambda: client.put("k", "v", if_revision=3),
         ):
             with pytest.raises(errors.ConflictError) as raised:
                 call()

@@ -46,11 +46,6 @@ SIGNATURES = {
     "update": "other more",
 }
 BLOCKING_ONLY = {"clear", "popitem"}
-SPELLINGS_OF_0_1 = {
-    "put": f"{SIGNATURES['put']} *if_match *if_none_match",
-    "delete": f"{SIGNATURES['delete']} *if_match",
-    "entry": "key consistency *timeout",
-}
 
 
 def public(kind: type) -> set[str]:
@@ -68,7 +63,7 @@ def test_methods_have_the_common_signatures(kind: type) -> None:
     assert public(Database) - BLOCKING_ONLY == public(AsyncDatabase) == {*SIGNATURES}
     assert issubclass(kind, Database) is (kind in BLOCKING)
     assert issubclass(kind, AsyncDatabase) is (kind in ASYNC)
-    for name, expected in (SIGNATURES | (SPELLINGS_OF_0_1 if kind is Client else {})).items():
+    for name, expected in SIGNATURES.items():
         assert [*parameters(kind, name)] == expected.split(), name
         found = inspect.signature(getattr(kind, name)).parameters
         for parameter, default in parameters(Database, name).items():
