@@ -11,7 +11,6 @@ Exports are imported on first use, so a program that only uses a client never lo
 from typing import TYPE_CHECKING
 
 from dengine import errors
-from dengine._model import compat as _compat
 from dengine.version import VERSION
 
 if TYPE_CHECKING:
@@ -104,8 +103,6 @@ else:
     def __dir__():
         return sorted({*globals(), *__all__})
 
-
-_compat.alias_pickled_modules()
 
 __version__ = VERSION
 __all__ = [

@@ -2,15 +2,6 @@
 
 from __future__ import annotations
 
-import sys
-
-from dengine._model import outcomes, types
-
-
-def alias_pickled_modules() -> None:
-    """Let pickle find Page, Item and Outcome under the module names of version 0.2."""
-    sys.modules.update({"dengine.page": types, "dengine.item": types, "dengine.outcome": outcomes})
-
 
 def overrides(db: object, *names: str) -> bool:
     """Return whether a user's subclass has its own version of one of these methods.

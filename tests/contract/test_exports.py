@@ -1,8 +1,6 @@
 """The four classes return instances of the types that `dengine` exports."""
 
 import inspect
-import subprocess
-import sys
 
 import pytest
 
@@ -57,23 +55,3 @@ def test_every_returned_object_has_an_exported_type(db):
 @pytest.mark.parametrize("name", [name for name in CLASSES if name not in ("Machine", "Refused")])
 def test_exported_classes_are_named_after_the_package(name):
     assert repr(getattr(dengine, name)) == f"<class 'dengine.{name}'>"
-
-
-@pytest.mark.parametrize(
-    ("module", "name", "fields"),
-    [
-        ("page", "Page", ([], 1, None)),
-        ("item", "Item", ("v", 1, 1, 1, None, None)),
-        ("outcome", "Outcome", (True, 1, None)),
-    ],
-)
-def test_pickles_of_version_0_2_still_load(module, name, fields):
-    """Those pickles refer to the module in which 0.2 defined the class."""
-    program = f"""
-import pickle, dengine
-old = b"\\x80\\x02cdengine.{module}\\n{name}\\n" + pickle.dumps({fields!r}, 2)[2:-1] + b"\\x81."
-found = pickle.loads(old)
-assert (type(found), found) == (dengine.{name}, {fields!r})
-assert pickle.loads(pickle.dumps(found)) == found
-"""
-    subprocess.run([sys.executable, "-c", program], check=True)
