@@ -20,7 +20,8 @@ from dengine.cli.attach import Access, with_directory
 from dengine.cli.output import print_error, standard_output
 
 if TYPE_CHECKING:
-    from dengine.client import Client, Consistency
+    from dengine._model.types import Consistency
+    from dengine.client import Client
     from dengine.store._shared import SharedStore
     from dengine.store._unshared import Store
 

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, TypedDict
 import click
 
 from dengine import errors
+from dengine._model.types import Consistency
 from dengine.cli.arguments import TextCommand, bytes_of, ignored_prefix_option
 from dengine.cli.attach import Access
 from dengine.cli.kv import client_options, consistency_option, open_reader
 from dengine.cli.output import standard_output, without_advice
-from dengine.client import Consistency
 from dengine.client._commands.ranges import bounds
 
 if TYPE_CHECKING:

@@ -8,11 +8,12 @@ import click
 
 from dengine import errors
 from dengine._model.types import Change, Event
+from dengine._recipes.interfaces import Watch
 from dengine.cli.arguments import TextCommand, bytes_of, ignored_prefix_option
 from dengine.cli.kv import client_options
 from dengine.cli.listing import escape
 from dengine.cli.output import standard_output
-from dengine.client import Client, Watch
+from dengine.client import Client
 from dengine.client._commands.ranges import bounds
 
 

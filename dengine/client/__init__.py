@@ -14,18 +14,6 @@ _async_wait.py          how a task waits for sockets
 _poller.py              waits for a task whose event loop cannot, as on Windows
 """
 
-from typing import TYPE_CHECKING
-
-from dengine._model.types import Consistency, Page
-from dengine._recipes.interfaces import Watch
-from dengine.client._retry import MAX_TIMEOUT_S as LONGEST_S
-from dengine.client._retry import RETRY_WINDOW_S as REPEAT_S
 from dengine.client._sync import Client
 
-if TYPE_CHECKING:  # released programs annotate the result of `items` with this name
-    from dengine._recipes.interfaces import RangeIterator as Items
-else:
-    from dengine.client._sync import Items
-
-# LONGEST_S and REPEAT_S are the names that released versions exported.
-__all__ = ["LONGEST_S", "REPEAT_S", "Client", "Consistency", "Items", "Page", "Watch"]
+__all__ = ["Client"]

@@ -34,7 +34,6 @@ from dengine.config._schema import (
     Watch,
     split_address,
 )
-from dengine.errors import ConfigError as ConfigError  # programs also import it from here
 
 __all__ = [
     "Access",

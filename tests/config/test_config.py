@@ -438,10 +438,6 @@ def test_join_gives_each_node_of_a_shared_file_role_4():
     assert config.single("db", overrides={"cluster.join": True}).cluster.me.role == 4
 
 
-def test_error_of_load_is_available_beside_it() -> None:
-    assert config.ConfigError is ConfigError
-
-
 def test_settings_of_d_engine(caplog):
     loaded = config.loads(
         '[cluster]\nnode_id = 2\ninitial_cluster = [{ id = 2, address = "127.0.0.1:9081" }]\n'
