@@ -26,7 +26,6 @@ from dengine._model.arguments import (
     pairs_of,
     seconds,
 )
-from dengine._model.compat import overrides
 from dengine._model.outcomes import Operations, Outcome
 from dengine._model.types import (
     MAX_PAGE_ITEMS,
@@ -36,6 +35,7 @@ from dengine._model.types import (
     Event,
     Item,
     Page,
+    Sealed,
     public,
 )
 from dengine._recipes.async_leases import AsyncLease, AsyncLeaseBackend
@@ -66,12 +66,12 @@ M = TypeVar("M", bound="Machine")
 
 
 @public
-class AsyncDatabase(AsyncLeaseBackend):
+class AsyncDatabase(Sealed, AsyncLeaseBackend):
     """What `connect_async` returns: the methods common to `Engine` and `AsyncClient`.
 
     Use it in annotations. Keys and values may be bytes or str (encoded as UTF-8), and are returned
     as bytes. `timeout` is in seconds, and overrides the default of the class. The blocking
-    classes also have the operators of a dict.
+    classes also have the operators of a dict. Subclassing raises TypeError; wrap an instance.
     """
 
     # --------------------------------------------------------------------------------------- keys
@@ -242,10 +242,7 @@ class AsyncDatabase(AsyncLeaseBackend):
         key = check_key(key)
         exists = {"key": key, "exists": True}  # a deduplicated retry reports only comparisons
         touch = {"touch": {"key": key, "ttl": seconds(ttl)}}
-        if fence is None:  # a subclass's `txn` may lack that argument
-            outcome = await self.txn([exists], [touch], timeout=timeout)
-        else:
-            outcome = await self.txn([exists], [touch], fence=fence, timeout=timeout)
+        outcome = await self.txn([exists], [touch], fence=fence, timeout=timeout)
         return outcome.succeeded
 
     @overload
@@ -268,7 +265,7 @@ class AsyncDatabase(AsyncLeaseBackend):
             if conflicts < POP_CONFLICTS:
                 continue
             pause = backoff(monotonic() - began, conflicts - POP_CONFLICTS)
-            if may_take and not overrides(self, "entry", "delete"):
+            if may_take:
                 try:
                     value = await self._take(as_bytes(key))
                     if value is None:

@@ -23,7 +23,6 @@ from dengine._model.arguments import (
     pairs_of,
     seconds,
 )
-from dengine._model.compat import overrides
 from dengine._model.outcomes import Operations, Outcome
 from dengine._model.types import (
     MAX_PAGE_ITEMS,
@@ -33,6 +32,7 @@ from dengine._model.types import (
     Event,
     Item,
     Page,
+    Sealed,
     public,
 )
 from dengine._recipes.deletions import delete_in_chunks
@@ -62,12 +62,12 @@ M = TypeVar("M", bound="Machine")
 
 
 @public
-class Database(DictOperations):
+class Database(Sealed, DictOperations):
     """What `connect` returns: the methods common to `Store` and `Client`.
 
     Use it in annotations. Keys and values may be bytes or str (encoded as UTF-8), and are returned
     as bytes. `timeout` is in seconds, and overrides the default of the class. The blocking
-    classes also have the operators of a dict.
+    classes also have the operators of a dict. Subclassing raises TypeError; wrap an instance.
     """
 
     # --------------------------------------------------------------------------------------- keys
@@ -238,10 +238,7 @@ class Database(DictOperations):
         key = check_key(key)
         exists = {"key": key, "exists": True}  # a deduplicated retry reports only comparisons
         touch = {"touch": {"key": key, "ttl": seconds(ttl)}}
-        if fence is None:  # a subclass's `txn` may lack that argument
-            outcome = self.txn([exists], [touch], timeout=timeout)
-        else:
-            outcome = self.txn([exists], [touch], fence=fence, timeout=timeout)
+        outcome = self.txn([exists], [touch], fence=fence, timeout=timeout)
         return outcome.succeeded
 
     @overload
@@ -264,7 +261,7 @@ class Database(DictOperations):
             if conflicts < POP_CONFLICTS:
                 continue
             pause = backoff(monotonic() - began, conflicts - POP_CONFLICTS)
-            if may_take and not overrides(self, "entry", "delete"):
+            if may_take:
                 try:
                     value = self._take(as_bytes(key))
                     if value is None:

@@ -26,6 +26,24 @@ def public(cls: C) -> C:
     return cls
 
 
+class Sealed:
+    """The base of stores, engines, clients and typed views, which only dengine may subclass.
+
+    Their methods need not call each other, so an override would miss some reads and writes.
+    """
+
+    __slots__ = ()
+
+    def __init_subclass__(cls) -> None:
+        if cls.__module__.partition(".")[0] != "dengine":
+            base = next(each for each in cls.__bases__ if issubclass(each, Sealed))
+            raise TypeError(
+                f"{cls.__name__} cannot subclass dengine.{base.__name__}; wrap it instead: keep "
+                "an instance in an attribute, and call its methods"
+            )
+        super().__init_subclass__()
+
+
 @public
 class Entry(NamedTuple):
     """A key's value, the revision of its last change, and the store's revision at the read."""

@@ -55,7 +55,6 @@ from dengine.client._groups import (
     GetGroups,
     PutGroups,
 )
-from dengine.client._mixins import prefer_mixins
 from dengine.client._retry import FIRST_WAIT_S, new_connection, open_connection
 from dengine.client._slots import Slots
 from dengine.errors import Error, OverloadedError, RequestError
@@ -113,10 +112,6 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
         self._limits_expire = 0.0
         # Last, because this registers the client with the fork handler.
         super().__init__(endpoints, timeout, silence, token, ca, certificate)
-
-    def __init_subclass__(cls, **named: object) -> None:
-        super().__init_subclass__(**named)
-        prefer_mixins(cls, AsyncClient)
 
     def __getstate__(self) -> dict[str, Any]:
         return super().__getstate__() | ({"max_calls": self._max_calls} if self._max_calls else {})

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from dengine._api._sync import Database
 from dengine._api.docstrings import copy_docstrings
-from dengine._model import compat
 from dengine._model.arguments import Fence, as_bytes
 from dengine._model.types import (
     Bytes,
@@ -30,7 +29,6 @@ from dengine.client._commands.kv import Request
 from dengine.client._commands.ranges import Rows
 from dengine.client._commands.watch import WatchState
 from dengine.client._connection import Connection, ResponseStream
-from dengine.client._mixins import prefer_mixins
 from dengine.client._retry import FIRST_WAIT_S
 
 T = TypeVar("T")
@@ -77,10 +75,6 @@ class Client(HttpBackend, Database):
         self._renewer = Renewer()
         super().__init__(endpoints, timeout, silence, token, ca, certificate)
 
-    def __init_subclass__(cls, **named: object) -> None:
-        super().__init_subclass__(**named)
-        prefer_mixins(cls, Client)
-
     def __setstate__(self, arguments: dict[str, Any]) -> None:
         Client.__init__(self, **arguments)
 
@@ -89,7 +83,7 @@ class Client(HttpBackend, Database):
 
     def __bool__(self) -> bool:
         """A client is true without a request, whereas a Store is false if it is empty."""
-        return type(self).__len__ is Client.__len__ or len(self) > 0  # a subclass may have its own
+        return True
 
     def close(self) -> None:
         """Close idle connections now, and the others when their calls end."""
@@ -98,7 +92,7 @@ class Client(HttpBackend, Database):
 
     # ------------------------------------------------------------------------------------ backend
     def _pop_any_key(self, key: bytes) -> bytes | None:
-        if kv.passes_proxies(key) or compat.overrides(self, "pop", "entry", "delete"):
+        if kv.passes_proxies(key):
             return super()._pop_any_key(key)
         read = self._request(txn.request((), [{"entry": {"key": key}}], ()), None)
         entry: Entry | None = read.results[0] if read.results else None

@@ -10,7 +10,6 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
 from dengine._model.arguments import MAX_KEYS, Duration, Fence, LeaseOrId, pairs_of
-from dengine._model.compat import overrides
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import public
 from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch
@@ -81,19 +80,15 @@ class AsyncTyped(AsyncTypedBase[T]):
         fence: Fence | None = None,
     ) -> int:
         """Set a key and return the revision of the write. See `AsyncDatabase.put`."""
-        return int(
-            await self._store.put(*self._encode(key, value), ttl=ttl, lease=lease, fence=fence)
-        )
+        return await self._store.put(*self._encode(key, value), ttl=ttl, lease=lease, fence=fence)
 
     async def delete(self, key: str, *, fence: Fence | None = None) -> bool:
         """Delete a key and return whether it existed."""
-        return bool(await self._store.delete(self._key(key), fence=fence))
+        return await self._store.delete(self._key(key), fence=fence)
 
     async def touch(self, key: str, ttl: Duration | None, *, fence: Fence | None = None) -> bool:
         """Replace the key's TTL, and return whether the key exists."""
-        if fence is None:  # an override of the store's `touch` may not take it
-            return bool(await self._store.touch(self._key(key), ttl))
-        return bool(await self._store.touch(self._key(key), ttl, fence=fence))
+        return await self._store.touch(self._key(key), ttl, fence=fence)
 
     async def modify(
         self,
@@ -136,8 +131,6 @@ class AsyncTyped(AsyncTypedBase[T]):
             t.put(key, new, ttl=ttl)
             return new
 
-        if fence is None:  # an override of `transact` may not take it
-            return await self.transact(change)
         return await self.transact(change, fence=fence)
 
     async def transact(
@@ -211,7 +204,7 @@ class AsyncTyped(AsyncTypedBase[T]):
 
     async def count(self, prefix: str = "", start: str = "", *, end: str | None = None) -> int:
         """Return the number of keys in a range, including any keys of locks."""
-        return int(await self._store.count(**self._range(prefix, start, end)))
+        return await self._store.count(**self._range(prefix, start, end))
 
     def watch(
         self,
@@ -289,7 +282,7 @@ class AsyncTyped(AsyncTypedBase[T]):
             try:
                 await self._store.put(key, value)
             except RequestError as error:  # a proxy refuses some keys in a path, but not in a batch
-                if type(error) is not RequestError or overrides(self._store, "put"):
+                if type(error) is not RequestError:
                     raise
                 async with self._store.batch() as batch:
                     batch[key] = value

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypedDict, Typ
 
 from dengine._model.arguments import check_key_list
 from dengine._model.names import WAITERS
-from dengine._model.types import PAGE_ITEMS, Event, public
+from dengine._model.types import PAGE_ITEMS, Event, Sealed, public
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.interfaces import AsyncRangeIterator, RangeIterator
 from dengine._recipes.sets import DictSet, SetView, members
@@ -70,7 +70,7 @@ if TYPE_CHECKING:
         end: str | None
 
 
-class View(Generic[T]):
+class View(Sealed, Generic[T]):
     """A prefix and a type on top of a store or client."""
 
     def __init__(self, store: Any, prefix: str, kind: object, codec: CodecName) -> None:

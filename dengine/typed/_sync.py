@@ -9,7 +9,6 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
 from dengine._model.arguments import MAX_KEYS, Duration, Fence, LeaseOrId, pairs_of
-from dengine._model.compat import overrides
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import public
 from dengine._recipes.blocking import run_blocking
@@ -81,17 +80,15 @@ class Typed(TypedBase[T]):
         fence: Fence | None = None,
     ) -> int:
         """Set a key and return the revision of the write. See `Database.put`."""
-        return int(self._store.put(*self._encode(key, value), ttl=ttl, lease=lease, fence=fence))
+        return self._store.put(*self._encode(key, value), ttl=ttl, lease=lease, fence=fence)
 
     def delete(self, key: str, *, fence: Fence | None = None) -> bool:
         """Delete a key and return whether it existed."""
-        return bool(self._store.delete(self._key(key), fence=fence))
+        return self._store.delete(self._key(key), fence=fence)
 
     def touch(self, key: str, ttl: Duration | None, *, fence: Fence | None = None) -> bool:
         """Replace the key's TTL, and return whether the key exists."""
-        if fence is None:  # an override of the store's `touch` may not take it
-            return bool(self._store.touch(self._key(key), ttl))
-        return bool(self._store.touch(self._key(key), ttl, fence=fence))
+        return self._store.touch(self._key(key), ttl, fence=fence)
 
     def modify(
         self,
@@ -134,8 +131,6 @@ class Typed(TypedBase[T]):
             t.put(key, new, ttl=ttl)
             return new
 
-        if fence is None:  # an override of `transact` may not take it
-            return self.transact(change)
         return self.transact(change, fence=fence)
 
     def transact(
@@ -207,7 +202,7 @@ class Typed(TypedBase[T]):
 
     def count(self, prefix: str = "", start: str = "", *, end: str | None = None) -> int:
         """Return the number of keys in a range, including any keys of locks."""
-        return int(self._store.count(**self._range(prefix, start, end)))
+        return self._store.count(**self._range(prefix, start, end))
 
     def watch(
         self,
@@ -285,7 +280,7 @@ class Typed(TypedBase[T]):
             try:
                 self._store.put(key, value)
             except RequestError as error:  # a proxy refuses some keys in a path, but not in a batch
-                if type(error) is not RequestError or overrides(self._store, "put"):
+                if type(error) is not RequestError:
                     raise
                 with self._store.batch() as batch:
                     batch[key] = value

@@ -223,6 +223,13 @@ class World(Network):
         self.requests = []  # when each was sent, and to which server
 
     # ------------------------------------------------------------------------ the client's network
+    def client_of(self, kind, *arguments):
+        """Return a Client or an AsyncClient that uses this network."""
+        client = kind.__new__(kind)
+        client._network = self
+        client.__init__(*arguments)
+        return client
+
     def now(self):
         return self.time
 

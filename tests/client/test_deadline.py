@@ -197,7 +197,7 @@ class Distant(simulation.World):
         super().__init__(1)
         self.owners["192.0.2.1"] = self
         self.carried = []
-        self.client = type("Simulated", (Client,), {"_network": self})("192.0.2.1:8081", 120)
+        self.client = self.client_of(Client, "192.0.2.1:8081", 120)
 
     def connect(self, family, address):
         sock, established = super().connect(family, address), self.time + self.round_trip_s

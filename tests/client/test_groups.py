@@ -21,6 +21,8 @@ FIRST_GROUPED = _groups.MIN_CALLS - 1  # of concurrent gets; the earlier ones fi
 
 
 class Recording(AsyncClient):
+    __module__ = "dengine.client"  # like dengine's own subclasses, it overrides private methods
+
     def __init__(self, *args, **options):
         super().__init__(*args, timeout=20, **options)
         self.paths = []

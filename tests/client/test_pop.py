@@ -83,33 +83,18 @@ def test_store_finds_dropped_results_in_its_history(tmp_path, shared):
         assert (db.pop("hits"), len(db)) == (b"7", 0)
 
 
-def test_subclass_that_changes_keys_is_not_bypassed(url):
-    class Prefixed(Client):
-        def entry(self, key, **options):
-            found = super().entry("own/" + key, **options)
-            if int(found.value) < 6:
-                self.add("own/" + key)
-            return found
+def lossy(client, lost):
+    """Discard the response to every second write, and send the same request again."""
+    send = client._request
 
-        def delete(self, key, **options):
-            return super().delete("own/" + key, **options)
-
-    with Prefixed(url) as db:
-        db.update({"own/n": "0", "n": "foreign"})
-        assert (db.pop("n"), db.get("n")) == (b"6", b"foreign")
-        db.delete_range("n", limit=1)
-
-
-class Lossy(Client):
-    """Discards the response to every second write, and sends the same request again."""
-
-    def _request(self, request, timeout):
+    def twice(request, timeout):
         if request.write and random.random() < 0.5:
-            super()._request(request, timeout)
-            self.lost[request.method] += 1
-        return super()._request(request, timeout)
+            send(request, timeout)
+            lost[request.method] += 1
+        return send(request, timeout)
 
-    _commit = _request
+    client._request = client._commit = twice
+    return client
 
 
 @pytest.mark.long
@@ -122,8 +107,7 @@ def test_popped_counts_add_up(tmp_path, rights):
                 added.append(n)
 
     def pop():
-        with Lossy(urls, WAIT_S, token=token) as db:
-            db.lost = lost
+        with lossy(Client(urls, WAIT_S, token=token), lost) as db:
             while not stop.is_set():
                 popped.append(int(db.pop("hits", 0)))
 

@@ -19,8 +19,7 @@ THREE = HOSTS[0]
 
 @contextmanager
 def client_in(world, hosts):
-    kind = type("SimulatedClient", (Client,), {"_network": world})
-    with kind([f"{host}:{PORT}" for host in hosts]) as client:
+    with world.client_of(Client, [f"{host}:{PORT}" for host in hosts]) as client:
         yield client
     assert not world.sockets, "a socket was left open"
 

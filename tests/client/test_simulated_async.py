@@ -63,8 +63,7 @@ def groups(monkeypatch):
     def client_in(world, hosts):
         for module in ("_async", "_groups"):
             monkeypatch.setattr(f"dengine.client.{module}.monotonic", world.now)
-        kind = type("SimulatedClient", (AsyncClient,), {"_network": world})
-        client = kind([f"{host}:{PORT}" for host in hosts])
+        client = world.client_of(AsyncClient, [f"{host}:{PORT}" for host in hosts])
         with closing(asyncio.SelectorEventLoop(Selector(world))) as loop:
             loop.time = world.now
             yield Caller(client, loop)

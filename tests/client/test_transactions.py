@@ -31,25 +31,28 @@ def test_overlapping_reads_of_one_key_hide_no_conflict(url, method):
     run(main())
 
 
-class Repeating(Client):
-    """Sends each request twice, as after a lost response."""
+def repeating(url):
+    """Return a client that sends each request twice, as after a lost response."""
+    client = Client(url)
+    send = client._request
 
-    def _request(self, request, timeout):
+    def twice(request, timeout):
         with suppress(errors.Error):
-            super()._request(request, timeout)
-        return super()._request(request, timeout)
+            send(request, timeout)
+        return send(request, timeout)
 
-    _commit = _request
+    client._request = client._commit = twice
+    return client
 
 
 def test_retried_transaction_reports_its_lost_lock(url):
-    with Repeating(url) as db, pytest.raises(errors.LeaseLostError):
+    with repeating(url) as db, pytest.raises(errors.LeaseLostError):
         db.txn(then=[{"put": {"key": "fenced", "value": "v"}}], fence=("gone", 1))
 
 
 def test_retried_batch_reports_its_lost_lock(url):
     with (
-        Repeating(url) as db,
+        repeating(url) as db,
         pytest.raises(errors.LeaseLostError),
         db.batch(fence=("gone", 1)) as batch,
     ):
@@ -59,7 +62,7 @@ def test_retried_batch_reports_its_lost_lock(url):
 @pytest.mark.parametrize("otherwise", [[], [{"get": {"key": "absent"}}]])
 def test_retried_transaction_tells_a_lost_lock_from_a_failed_comparison(url, otherwise):
     compare = [{"key": "absent", "exists": True}]
-    with Client(url) as holder, Repeating(url) as db:
+    with Client(url) as holder, repeating(url) as db:
         with holder.lock("retried") as lock:
             fence = lock.fence
             assert not db.txn(compare, [], otherwise, fence=fence).succeeded
@@ -72,7 +75,7 @@ def test_retried_batch_tells_a_lost_lock_from_a_conflict(url):
         with db.batch(if_revisions={"absent": revision}, fence=fence) as batch:
             batch["fenced"] = "v"
 
-    with Client(url) as holder, Repeating(url) as db:
+    with Client(url) as holder, repeating(url) as db:
         with holder.lock("retried") as lock:
             fence = lock.fence
             with pytest.raises(errors.ConflictError):

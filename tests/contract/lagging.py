@@ -5,6 +5,7 @@ that are documented to follow the default go to the leader instead, as the tests
 """
 
 import sys
+from functools import partial
 
 import dengine
 
@@ -28,23 +29,21 @@ def is_test(frame):
     return frame.f_globals["__name__"].startswith("tests.")
 
 
-class Lagging:
-    def __init__(self, leader, follower, **options):
-        super().__init__(leader, **options)
-        self._follower = dengine.Client(follower)
+def lagging(kind, leader, follower, **options):
+    client, behind = kind(leader, **options), dengine.Client(follower)
+    own_steps, close = client._steps, client._close
 
-    def _steps(self, request, timeout, results):
+    def steps(request, timeout, results):
         is_lagging = request.method == "GET" and called_method() not in PLAIN_READS
-        return (self._follower if is_lagging else super())._steps(request, timeout, results)
+        return (behind._steps if is_lagging else own_steps)(request, timeout, results)
 
-    def _close(self):
-        self._follower.close()
-        super()._close()
+    def close_both():
+        behind.close()
+        close()
+
+    client._steps, client._close = steps, close_both
+    return client
 
 
-class Client(Lagging, dengine.Client):
-    pass
-
-
-class AsyncClient(Lagging, dengine.AsyncClient):
-    pass
+Client = partial(lagging, dengine.Client)
+AsyncClient = partial(lagging, dengine.AsyncClient)

@@ -31,9 +31,3 @@ def test_touch_is_refused_after_its_lock_was_lost(db):
     with pytest.raises(errors.LeaseLostError):
         view.touch("a", None, fence=fence)
     assert db.entry("n/a").mod_revision == revision
-
-
-@pytest.mark.parametrize("db", ["Store"], indirect=True)
-def test_touch_calls_an_override_that_takes_no_fence(db):
-    db.touch = lambda key, ttl: (key, ttl) == ("n/a", 5)
-    assert db.typed("n/").touch("a", 5)

@@ -171,14 +171,12 @@ def test_hanging_dns_lookup_does_not_block_others(monkeypatch: pytest.MonkeyPatc
 
 
 def test_store_is_usable_before_init(tmp_path: Path) -> None:
-    class Early(Store):
-        def __init__(self, *arguments: Any) -> None:
-            self.found = self.get("k")  # before Store.__init__ has run
-            super().__init__(*arguments)
-
-    settings = dengine.config.single(tmp_path / "n")
-    with Early(datadir.Directory(tmp_path / "n"), settings) as store:
-        assert store.found is None
+    arguments = datadir.Directory(tmp_path / "n"), dengine.config.single(tmp_path / "n")
+    store = Store.__new__(Store, *arguments)
+    found = store.get("k")
+    Store.__init__(store, *arguments)
+    with store:
+        assert found is None
     with pytest.raises(TypeError):
         Store.__new__(Store)  # type: ignore[call-arg]
 

@@ -7,8 +7,6 @@ import pytest
 
 import dengine
 from dengine import errors
-from dengine._node.datadir import Directory
-from dengine.config import single
 
 
 def test_it_is_a_mapping(store):
@@ -81,34 +79,6 @@ def test_items_compare_as_those_of_a_dict(store):
     assert plain.items() == view.items() == view.items(reverse=True) == plain.items()
     assert view.items() != (plain | {"a": 3}).items()
     assert view.items("a") == {("a", 2)} != view.items()
-
-
-class LooseStore(dengine.Store):
-    """Overrides methods with other signatures and results, as a program's subclass may."""
-
-    def put(self, key, value, **options):
-        return float(super().put(key, value, **options))
-
-    def delete(self, key, **options):
-        return int(super().delete(key, **options))
-
-    def touch(self, key, ttl):
-        return int(super().touch(key, ttl))
-
-    def count(self, **bounds):
-        return float(super().count(**bounds))
-
-    def watch(self, *, prefix, since, timeout):
-        return super().watch(prefix=prefix, since=since, timeout=timeout)
-
-
-def test_a_view_of_a_subclass(tmp_path):
-    with LooseStore(Directory(tmp_path), single(tmp_path)) as store:
-        view = store.typed("v/", int)
-        with view.watch(timeout=20) as watch:
-            results = [view.put("k", 1), view.count(), view.touch("k", 60), view.delete("k")]
-            assert next(watch).values == {"k": 1}
-        assert [*map(type, results)] == [int, int, bool, bool]
 
 
 def test_range_with_a_length_is_a_mapping_view_and_keeps_no_values(tmp_path):

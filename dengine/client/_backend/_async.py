@@ -133,25 +133,14 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
     ) -> list[bytes | None]:
         names = check_keys(keys)
         check_consistency(consistency)
+        if not names:
+            return []
         try:
-            if names and self.txn.__module__.startswith("dengine."):  # no subclass overrides it
-                return await self._request(txn.get_many(names, consistency), timeout)
-            return await self._get_many_by_txn(names, timeout)
+            return await self._request(txn.get_many(names, consistency), timeout)
         except errors.TooLargeError as error:
             if str(error).startswith(OUTCOMES["TOO_MUCH_AT_ONCE"].what):  # it lists every limit
                 raise values_too_large() from None
             raise
-
-    async def _get_many_by_txn(
-        self, keys: list[bytes], timeout: float | None
-    ) -> list[bytes | None]:
-        if not keys:
-            return []
-        reads = [{"get": {"key": key}} for key in keys]
-        while True:
-            outcome = await self.txn((), reads, timeout=timeout)
-            if outcome.results is not None:  # a deduplicated retry has none
-                return outcome.results
 
     def _iterate(
         self,
