@@ -47,7 +47,6 @@ from dengine._system.stdio import hold
 from dengine._system.threads import start_thread
 from dengine.config import Config
 from dengine.errors import (
-    ArgumentError,
     ClosedError,
     ConfigError,
     Error,
@@ -95,12 +94,10 @@ class Attachment(Pool):
         options: Options,
         wanted: dict[str, object],
         lock_timeout: float,
-        cache_bytes: int | None,
-        closed: str,
+        _padding: None = None,  # in the pickles that processes exchange with those of 0.9
+        closed: str = "",
     ) -> None:
         LockTimeout(lock_timeout)  # validates it
-        if cache_bytes is not None and (type(cache_bytes) is not int or cache_bytes < 0):
-            raise ArgumentError(f"cache_bytes must be a number of bytes, not {cache_bytes!r}")
         self.directory = os.path.abspath(directory)
         self.options = options
         self.wanted = wanted
@@ -129,15 +126,14 @@ class Attachment(Pool):
         self.latest = None
 
     def __reduce__(self) -> tuple[object, ...]:
-        state = self.usable, self.cluster, self.is_served  # all that release 0.8 can load
         return (
             Attachment,
             (self.directory, self.options, self.wanted, self.lock_timeout, None, self.closed),
-            (*state, True) if self.has_lost_writes else state,
+            (self.usable, self.cluster, self.is_served, self.has_lost_writes),
         )
 
     def __setstate__(self, state: tuple[bool, str, bool, *tuple[bool, ...]]) -> None:
-        self.usable, self.cluster, self.is_served, *lost = state
+        self.usable, self.cluster, self.is_served, *lost = state  # 0.9 leaves out a False
         self.has_lost_writes = any(lost)
 
     @property
@@ -462,7 +458,6 @@ def attachment_for(
     machines: Mapping[str, object] | None = None,
     health: tuple[str, int] | None = None,
     lock_timeout: float | None = None,
-    cache_bytes: int | None = None,
 ) -> Attachment:
     """`chosen` names settings that the node must have even if they are defaults."""
     if health is not None:
@@ -472,7 +467,7 @@ def attachment_for(
     options = options_of(config, from_directory, machines, None if health is None else [*health])
     seconds = config.cluster.lock_timeout_ms / 1000 if lock_timeout is None else lock_timeout
     wanted = required(options, chosen)
-    return Attachment(config.cluster.db_root_dir, options, wanted, seconds, cache_bytes, "")
+    return Attachment(config.cluster.db_root_dir, options, wanted, seconds)
 
 
 def cannot_attach(directory: str, error: OSError) -> StorageError:

@@ -154,7 +154,6 @@ class Engine(EngineBase, BaseEngine):
         health_port: int | None = None,
         health_host: str = "127.0.0.1",
         shared: bool = False,
-        cache_bytes: int | None = None,
     ) -> Self:
         """Return an engine, to be started with `async with`.
 
@@ -180,7 +179,6 @@ class Engine(EngineBase, BaseEngine):
                 `dengine.open`. `loop` then has no effect. The properties and `status` block for a
                 round trip to the node's process, as does a `get_eventual` that cannot read its
                 memory.
-            cache_bytes: Has no effect, as in `dengine.open`.
         """
         if strategy is not None:
             overrides = {**(overrides or {}), STRATEGY: strategy}
@@ -192,7 +190,7 @@ class Engine(EngineBase, BaseEngine):
             return cls(settings, loop, from_directory, lock_timeout, instances, port)
         chosen = tuple(overrides or ())
         attachment = attachment_for(
-            settings, from_directory, chosen, machines, health, lock_timeout, cache_bytes
+            settings, from_directory, chosen, machines, health, lock_timeout
         )
         return cast(Self, SharedEngine(attachment))
 

@@ -37,7 +37,6 @@ def open_store(
     mmap: configuration.Mmap = "Auto",
     machines: Mapping[str, Machine | type[Machine] | str] | None = None,
     shared: bool = False,
-    cache_bytes: int | None = None,
     count_downtime: bool | None = None,
     health_port: int | None = None,
     health_host: str = "127.0.0.1",
@@ -65,8 +64,6 @@ def open_store(
         shared: Let any number of processes have the store open. It then survives `fork` and can be
             pickled. The first of them starts a helper process that runs the store, and the options
             that later ones omit are those of the first.
-        cache_bytes: Has no effect, because the processes of a shared store read the helper's
-            memory.
         count_downtime: Whether TTLs keep running while the store is closed. A new store counts that
             time by default, and an existing one keeps its last choice.
         health_port: A port for the helper of a shared store to serve, as described for
@@ -96,7 +93,7 @@ def open_store(
     from dengine.store._shared import SharedStore
 
     chosen = (STRATEGY,) if strategy else ()
-    arguments = settings, not is_member, chosen, machines, health, lock_timeout, cache_bytes
+    arguments = settings, not is_member, chosen, machines, health, lock_timeout
     return cast(Store, SharedStore(attachment_for(*arguments)))
 
 

@@ -189,11 +189,8 @@ class TypedBase(View[T], MutableMapping[str, T]):
 class Converted(RangeIterator[T], Generic[Row, T]):
     """A range of keys or pairs, converted and without the rows that `skip` accepts.
 
-    That of a shared store can be pickled, so the names of its fields must not change. Pickles from
-    before 0.7 lack `_snapshot` and `_parts`.
+    That of a shared store can be pickled, so the names of its fields must not change.
     """
-
-    _snapshot: Iterable[Row] | None = None  # the rows of a Store, which can be read again
 
     def __init__(
         self,
@@ -213,7 +210,8 @@ class Converted(RangeIterator[T], Generic[Row, T]):
         if short is not None:
             rows = run_blocking(fill_up(rows, read, short))
 
-        self._snapshot = rows if isinstance(source, SetView) else None
+        # The rows of a Store can be read again.
+        self._snapshot: Iterable[Row] | None = rows if isinstance(source, SetView) else None
         self._rest = self._select(rows)
 
         # Rows that are taken from `_rest` in advance: the first for `bool`, and all for `in`.

@@ -17,7 +17,7 @@ from dengine._core.shared.direct import NodeMemory
 from dengine._core.shared.table import NodeTable
 from dengine._shared import attachment
 from dengine._shared.handshake import greet
-from dengine.errors import ArgumentError, ClosedError, TooLargeError, UnavailableError
+from dengine.errors import ClosedError, TooLargeError, UnavailableError
 from tests.shared.processes import WAIT_S, engine_on, kill, node_pid, paused
 from tests.support.cluster import SLOWDOWN, Cluster, free_ports
 from tests.support.engines import run, until
@@ -355,17 +355,6 @@ def test_finalizer_closes_the_handle_during_a_read(path):
                     print(end=".")"""
     command = [sys.executable, "-Xdev", "-c", code, path]  # which overwrites freed memory
     assert subprocess.check_output(command, timeout=WAIT_S * SLOWDOWN) == b"." * 20
-
-
-@needs_direct_reads
-def test_cache_bytes_has_no_effect(path):
-    with dengine.open(path, shared=True, cache_bytes=0) as store:
-        store["k"] = "v"
-        with paused(node_pid(path)):
-            assert store["k"] == b"v"
-    for wrong in (-1, 1.5, "1", True):
-        with pytest.raises(ArgumentError, match="cache_bytes"):
-            dengine.open(path, shared=True, cache_bytes=wrong)
 
 
 def test_closed_handle_reads_nothing(path):

@@ -109,6 +109,17 @@ def test_pickled_handle(path):
         pickle.loads(pickle.dumps(store)).get("n")
 
 
+def test_pickle_has_the_shape_of_the_last_release(path, monkeypatch):
+    with dengine.open(path, shared=True) as store:
+        own = store._attachment
+        arguments = own.directory, own.options, own.wanted, own.lock_timeout, None, own.closed
+        released = type(own), arguments, (True, own.cluster, False)
+        assert own.__reduce__()[:2] == released[:2]
+        monkeypatch.setattr(type(own), "__reduce__", lambda _: released)
+        with pickle.loads(pickle.dumps(store)) as copy:
+            assert copy.add("n") == 1
+
+
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGTERM])
 @pytest.mark.long
 def test_threads_across_a_restart(store, path, how):
