@@ -365,10 +365,11 @@ def take_metrics(verdict: Verdict, text: str) -> None:
         "log_stalls",
         "log_stall_us",
     ):
-        found = re.search(rf"^dengine_{name}(?:_total)? ([\d.e+]+)$", text, re.M)
+        metric, scale = (name[:-2] + "seconds", 1e6) if name.endswith("_us") else (name, 1)
+        found = re.search(rf"^dengine_{metric}(?:_total)? ([\d.e+-]+)$", text, re.M)
         if found is None:
-            raise OSError(f"/metrics has no {name}")
-        before, value = getattr(verdict, name), int(float(found[1]))
+            raise OSError(f"/metrics has no {metric}")
+        before, value = getattr(verdict, name), round(float(found[1]) * scale)
         setattr(verdict, name, max(before, value) if name.startswith("longest") else before + value)
 
 

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from dengine._server.http.metrics import BASE
 from tests.support.cluster import ROOT, Cluster, request
 from tests.support.requirements import needs_program
 
@@ -56,13 +55,8 @@ def test_every_queried_metric_is_exported(metrics: str) -> None:
 
 @needs_program("promtool")
 def test_promtool_accepts_the_metric_names(metrics: str) -> None:
-    """The exceptions are legacy names, each of which has a replacement in base units."""
     done = promtool("check", "metrics", stdin=metrics)
-    reported = {
-        line.split()[0].removeprefix("dengine_").removesuffix("_total")
-        for line in done.stderr.splitlines()
-    }
-    assert reported == {old for old, units, _ in BASE.values() if units > 1}
+    assert (done.returncode, done.stderr) == (0, "")
 
 
 @needs_program("promtool")

@@ -19,7 +19,7 @@ from dengine._server import service
 from dengine._server.application import host_names
 from dengine._server.http import health as health_module
 from dengine._server.http.health import Health
-from dengine._server.http.metrics import COUNTERS, CURRENT, LATENCY
+from dengine._server.http.metrics import BASE, COUNTERS, CURRENT, LATENCY
 from dengine._system.files import Files
 from dengine.errors import RequestError, StorageError
 from tests.http.harness import Client, Server, get, request, serving
@@ -100,7 +100,9 @@ class FakeNode:
             "connected": [2],
             "unreached": [{"id": 3, "why": "Connection refused"}],
             "counters": (
-                dict.fromkeys([*COUNTERS, *CURRENT], 0) | {"turns": 3, "sync_us": 1_500_000}
+                dict.fromkeys([*COUNTERS, *CURRENT], 0)
+                | {source: 0 for source, _, _ in BASE.values() if source != "lease_ms"}
+                | {"turns": 3, "sync_us": 1_500_000}
             ),
             "latency": {
                 name: {"bounds_s": [0.5, 1.0], "counts": [2, 1, 4], "sum_s": 9.25}
@@ -251,7 +253,7 @@ def check_metrics(metrics: str) -> None:
     assert "dengine_lag 1.0" in metrics
     assert "dengine_disk_free_bytes 700.0" in metrics
     assert "dengine_turns_total 3.0" in metrics
-    assert "dengine_sync_us_total 1.5e+06\n" in metrics
+    assert "_us" not in metrics
     assert "dengine_sync_seconds_total 1.5\n" in metrics
     assert 'dengine_connected{node="2"} 1.0\n' in metrics
     assert 'dengine_connected{node="3"} 0.0\n' in metrics

@@ -11,6 +11,8 @@ from dengine._core.node import status
 from dengine._model.node_status import CoreStatus, DiskUsage, Histogram, MemberStatus
 from dengine._server.http.metrics import BASE, COUNTERS, CURRENT, GAUGES, LATENCY, Metrics
 
+SOURCES = {source for source, _, _ in BASE.values()}
+
 
 @pytest.fixture
 def overview(tmp_path: Path) -> Iterator[dict]:
@@ -19,8 +21,8 @@ def overview(tmp_path: Path) -> Iterator[dict]:
 
 
 def test_every_counter_and_histogram_has_a_row(overview: dict) -> None:
-    missing = overview["counters"].keys() - {*COUNTERS, *CURRENT}
-    assert not missing, f"add {missing} to COUNTERS or CURRENT in dengine/_server/http/metrics.py"
+    missing = overview["counters"].keys() - {*COUNTERS, *CURRENT, *SOURCES}
+    assert not missing, f"add {missing} to a table in dengine/_server/http/metrics.py"
     missing = overview["latency"].keys() - LATENCY.keys()
     assert not missing, f"add {missing} to LATENCY in dengine/_server/http/metrics.py"
 
@@ -30,7 +32,7 @@ def test_every_row_has_a_value(overview: dict) -> None:
         *({*COUNTERS, *CURRENT} - overview["counters"].keys()),
         *(GAUGES.keys() - overview.keys()),
         *(LATENCY.keys() - overview["latency"].keys()),
-        *({source for source, _, _ in BASE.values()} - {*overview, *overview["counters"]}),
+        *(SOURCES - {*overview, *overview["counters"]}),
     }
     assert not missing, f"report {missing} in dengine/_core/node/status.pyx, and rebuild it"
 

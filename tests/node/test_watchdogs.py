@@ -56,7 +56,6 @@ def text_of(store: Store) -> str:
 
 def test_every_counter_is_exported_with_help_text(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s") as store:
-        assert {*counters(store)} == {*COUNTERS, *CURRENT}
         text = text_of(store)
     for name, meaning in (COUNTERS | CURRENT).items():
         full = f"{name}_total" if name in COUNTERS else name

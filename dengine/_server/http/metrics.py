@@ -44,7 +44,6 @@ GAUGES = {
     "recovering": "1 while this node may have lost entries that it acknowledged.",
     "disk_full": "1 while there is no disk space for the next log segment.",
     "diverged": "1 if this node's log has diverged from the leader's.",
-    "lease_ms": "Remaining leader lease, in milliseconds.",
     "level": "Cluster version. Versions 1 to 4 need at least dengine 0.1 to 0.4, and version 5 "
     "needs 0.6.",
 }
@@ -57,28 +56,19 @@ COUNTERS = {
     "elections": "Elections started by this node.",
     "steps_down": "Times this node stepped down as leader.",
     "forwarded": "Writes forwarded to the leader.",
-    "log_bytes_written": "Bytes of entries written to the log.",
     "log_stalls": "Times a write waited for log space to be preallocated.",
-    "log_stall_us": "Time spent waiting for log preallocation, in microseconds.",
     "log_disk_full": "Times there was no disk space for the next log segment.",
     "syncs": "Completed log fsyncs.",
     "sync_bytes": "Bytes of the pages flushed by log fsyncs.",
-    "sync_us": "Time spent in log fsyncs, in microseconds.",
     "snapshots_taken": "Snapshots written to disk.",
     "snapshots_failed": "Snapshots that could not be written.",
     "snapshots_installed": "Snapshots from a leader that replaced this node's log.",
-    "snapshot_bytes_received": "Snapshot bytes received from a leader.",
     "leases_expired": "Leases that expired, including those of keys with a TTL.",
     "leases_renewed": "Lease renewals.",
     "watch_events": "Events delivered to watches.",
     "watches_compacted": "Watches that failed because the changes they needed were compacted.",
 }
 CURRENT = {
-    "longest_turn_us": "Longest step of the node's loop since startup, as CPU time plus time in "
-    "blocking system calls, in microseconds.",
-    "longest_turn_wall_us": "Longest step of the node's loop since startup, as wall-clock time, in "
-    "microseconds.",
-    "longest_sync_us": "Longest log fsync since startup, in microseconds.",
     "writes_in_flight": "Writes that this node has proposed or forwarded but not yet applied.",
     "writes_waiting": "Writes waiting for a leader.",
     "reads_waiting": "Reads waiting for a leader or for an entry to be applied.",
@@ -88,8 +78,7 @@ CURRENT = {
     "history_base": "Oldest revision after which the change history is complete.",
 }
 
-# Aliases that follow Prometheus naming conventions: (source metric, divisor, help text). The
-# original names remain for existing dashboards.
+# Values that Prometheus's conventions give another name or unit: (source, divisor, help text).
 BASE = {
     "lease_seconds": ("lease_ms", 1e3, "Remaining leader lease."),
     "longest_turn_seconds": (
@@ -232,9 +221,9 @@ def members(status: NodeStatus) -> Iterator[Metric]:
 
 
 def in_base_units(values: Mapping[str, object]) -> Iterator[Metric]:
-    for name, (old, units, help_text) in BASE.items():
+    for name, (source, units, help_text) in BASE.items():
         kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
-        yield kind(f"dengine_{name}", help_text, value=number(values[old]) / units)
+        yield kind(f"dengine_{name}", help_text, value=number(values[source]) / units)
 
 
 def histograms(latency: Mapping[str, Histogram]) -> Iterator[Metric]:
