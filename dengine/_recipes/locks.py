@@ -21,7 +21,7 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from bisect import insort
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from inspect import (
@@ -51,7 +51,6 @@ from dengine._recipes.lease_state import (
     Block,
 )
 from dengine._recipes.leases import BlockExit, Lease, LeaseBackend, block_of
-from dengine._recipes.transact import KeyValue
 from dengine._system.clock import monotonic
 from dengine._system.fork_hooks import call_after_fork
 from dengine.errors import (
@@ -135,14 +134,6 @@ def owner() -> str:
 
 def new_lease_id() -> int:
     return int.from_bytes(os.urandom(8)) % CHOSEN_IDS or 1
-
-
-def key_ahead(waiting: Iterable[KeyValue], key: bytes, token: int) -> bytes | None:
-    """Compute `QueuePosition.ahead` from all keys of a lock, for nodes that cannot report it."""
-    found = {each.revision: each.key for each in waiting if each.revision <= token}
-    if found.pop(token, None) != key:
-        return None
-    return found[max(found)] if found else b""
 
 
 class Waiter(NamedTuple):

@@ -477,16 +477,12 @@ class RetryLoop(Generic[T]):
             if self.fallback is None:  # otherwise the outcome is known
                 self.on_problem(address, problem, response, now - started)
             return None
-        is_partial = request.needs_results and lacks_results([response.body])
-        if is_partial and not request.write:  # from a node before 0.5
-            self.record_failure(address, Reason("the response has no results"))
-            return None
         self.latency.record(now - started)
         address.mark_responded(started)
         for slower in self.in_flight.values():
             if slower.started < started and slower.address is not address:
                 slower.address.mark_failed()
-        if is_partial:
+        if request.needs_results and lacks_results([response.body]):
             self.fallback = response
             self.schedule.end_by(now + PATIENCE_S)
             return None

@@ -50,15 +50,6 @@ def test_known_outcome_is_returned_if_the_first_attempt_times_out(peers):
         assert db.txn(then=[{"put": {"key": "k", "value": "v"}}]) == (True, 7, [7])
 
 
-@pytest.mark.parametrize("call", ["get_many", "txn"])
-def test_read_is_repeated_if_an_old_node_drops_its_results(peers, call):
-    node, responses = peers[0], [[None], None]
-    node.fail = lambda handler: respond(handler, responses.pop())
-    with Client(node.url) as db:
-        found = db.get_many(["job"]) if call == "get_many" else db.txn(then=TAKE[:1]).results
-    assert (found, node.keys) == ([None], [None, None])
-
-
 @pytest.mark.long
 def test_every_address_is_tried(peers):
     *nodes, release = peers

@@ -16,7 +16,7 @@ from typing import Any
 
 from dengine._core.base.interfaces import Status
 from dengine._local.read_view import PinReader
-from dengine._recipes.locks import Name, key_ahead
+from dengine._recipes.locks import Name
 from dengine._recipes.transact import KeyValue
 from dengine.errors import CompactedError, LeaseLostError
 from tests.sim.checks import Violation
@@ -280,3 +280,11 @@ class Contender:
         if written.result is not None and not written.result.succeeded:
             self.cluster.count("lock: late write refused")
             raise LeaseLostError("the fencing token was rejected")
+
+
+def key_ahead(waiting: list[KeyValue], key: bytes, token: int) -> bytes | None:
+    """Compute `QueuePosition.ahead` from all keys of a lock."""
+    found = {each.revision: each.key for each in waiting if each.revision <= token}
+    if found.pop(token, None) != key:
+        return None
+    return found[max(found)] if found else b""

@@ -17,7 +17,7 @@ from dengine._recipes.async_takes import EVENT_WAIT_S, take
 from dengine._recipes.backend import LOCK_VERSION, QueuePosition, RangePart, WatchedKeys, Writes
 from dengine._recipes.deletions import delete_in_chunks
 from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch, MachineProxy
-from dengine._recipes.locks import RETRY_DELAY_S, key_ahead
+from dengine._recipes.locks import RETRY_DELAY_S
 from dengine._recipes.mirrors import State
 from dengine._recipes.transact import Bounds, KeyValue, Read
 from dengine._recipes.transact._async import AsyncReader
@@ -235,14 +235,11 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
     def _lock_entry(self, key: bytes, timeout: float) -> Awaitable[Entry | None]:
         return self._drive(kv.entry(key, "linearizable"), timeout)
 
-    async def _lock_position(
+    def _lock_position(
         self, prefix: bytes, key: bytes, token: int, timeout: float
-    ) -> QueuePosition:
+    ) -> Awaitable[QueuePosition]:
         seconds = min(timeout, self._timeout)
-        with suppress(errors.RequestError):  # a 0.2 node does not have this route
-            return await self._request_for_lease(leases.lock_position(key, token), seconds)
-        waiters, revision = await self._read_entries((prefix, b"", b""), None, seconds)
-        return QueuePosition(key_ahead(waiters, key, token), revision)
+        return self._request_for_lease(leases.lock_position(key, token), seconds)
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch:
         """The watch ends with its connection, so it leaves the open one for taking the lock."""

@@ -15,7 +15,7 @@ from dengine._model.types import Bytes, Consistency, Entry, Item, Page
 from dengine._recipes.backend import LOCK_VERSION, QueuePosition, RangePart, WatchedKeys, Writes
 from dengine._recipes.deletions import delete_in_chunks
 from dengine._recipes.interfaces import MachineProxy, RangeIterator, Watch
-from dengine._recipes.locks import RETRY_DELAY_S, key_ahead
+from dengine._recipes.locks import RETRY_DELAY_S
 from dengine._recipes.mirrors import State
 from dengine._recipes.takes import EVENT_WAIT_S, take
 from dengine._recipes.transact import Bounds, KeyValue, Read
@@ -236,10 +236,7 @@ class HttpBackend(BaseClient, Database):
         self, prefix: bytes, key: bytes, token: int, timeout: float
     ) -> QueuePosition:
         seconds = min(timeout, self._timeout)
-        with suppress(errors.RequestError):  # a 0.2 node does not have this route
-            return self._request_for_lease(leases.lock_position(key, token), seconds)
-        waiters, revision = self._read_entries((prefix, b"", b""), None, seconds)
-        return QueuePosition(key_ahead(waiters, key, token), revision)
+        return self._request_for_lease(leases.lock_position(key, token), seconds)
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> Watch:
         """The watch ends with its connection, so it leaves the open one for taking the lock."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
@@ -37,12 +36,7 @@ def call(
             return json.loads(response.body)["result"]
         import msgspec  # lazy: untyped JSON calls do not need it
 
-        if response.header(b"Content-Type") == MSGPACK:
-            return method.result(msgspec.msgpack.decode(response.body)["result"])
-        value = json.loads(response.body)["result"]  # a 0.2 node responds with JSON
-        with suppress(TypeError, msgspec.ValidationError):
-            return msgspec.convert(value, method.returns, str_keys=True)
-        return value
+        return method.result(msgspec.msgpack.decode(response.body)["result"])
 
     check_consistency(consistency)
     headers = idempotency_header()

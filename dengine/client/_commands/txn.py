@@ -92,8 +92,8 @@ def get_many(keys: list[bytes], consistency: Consistency) -> Request[list[bytes 
         return [row and (row.value_base64 or row.value.encode()) for row in rows]
 
     reads = [{"get": {"key": k.decode()} if k.isascii() else field("key", k)} for k in keys]
-    read = post(messages().encode({"then": reads}), values, needs_results=True, reads_only=True)
-    if consistency != "linearizable":  # nodes before 0.7 ignore the parameter
+    read = post(messages().encode({"then": reads}), values, needs_results=False, reads_only=True)
+    if consistency != "linearizable":
         read.path += "?consistency=" + consistency
         read.is_eventual = consistency == "eventual"
     return read
