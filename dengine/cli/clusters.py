@@ -65,7 +65,7 @@ def may_be_peers(first: Status, second: Status) -> bool:
 
 
 def directories_of(node: Status) -> set[str]:
-    """Return the incarnations of its members, unless it is still joining or is older than 0.8."""
+    """Return the incarnations of its members, unless it is still joining."""
     incarnations = node.get("incarnations", {})
     is_member = node.get("formed") and str(node.get("node_id")) in incarnations
     return set(incarnations.values()) if is_member else set()

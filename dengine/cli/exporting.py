@@ -87,12 +87,7 @@ def from_node(client: Client, prefix: bytes) -> RangeIterator[bytes]:
     request: Request[Rows[bytes]] = Request(
         "GET", path, accept, b"", partial(Chunks, lambda _: []), streamed=True
     )
-    try:
-        return client._stream(request, None)
-    except errors.RequestError as error:
-        if "parameter export" in str(error):  # an older node names it only in the text
-            raise errors.RequestError("export needs nodes of version 0.6 or later") from None
-        raise
+    return client._stream(request, None)
 
 
 def from_store(store: Store, prefix: bytes) -> Generator[bytes, None, None]:

@@ -20,8 +20,8 @@ Watched = TypedDict("Watched", {"entries/s": int | str, "waiting": int | str}, t
 class Status(Watched, total=False):
     """The fields of /admin/status or /health that `dengine status` reads, and those it adds.
 
-    Unlike in `AdminStatus`, any may be missing: an older node has fewer, and one with access
-    control shows only some without a token.
+    Unlike in `AdminStatus`, any may be missing: a node with access control shows only some without
+    a token.
     """
 
     node_id: int

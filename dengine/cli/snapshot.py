@@ -37,10 +37,8 @@ def snapshot(health: str, timeout: float) -> None:
     The snapshot stays in the node's data directory. Use `dengine backup` to save one to a file.
     """
     info = request_snapshot(health, timeout)
-    which = ""
-    if "revision" in info:  # a 0.2 node with access control omits it
-        which = f" of entry {info['snapshot']}, revision {info['revision']} or later"
-    click.echo(f"node {info['node_id']} has a snapshot{which}")
+    which = f"entry {info['snapshot']}, revision {info['revision']} or later"
+    click.echo(f"node {info['node_id']} has a snapshot of {which}")
 
 
 def request_snapshot(health: str, timeout: float) -> dict[str, int]:

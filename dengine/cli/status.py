@@ -40,7 +40,6 @@ WATCHED = ("node", "role", "term", "lease", "commit", "lag", "per s", "waits", "
 # The field behind each abbreviated column heading.
 LONG = {"lease": "lease_ms", "per s": "entries/s", "waits": "waiting"}
 DOWN = "down: "  # begins the health of a node that did not respond; the reason follows
-REPLACED_ID = 2**64 - 1  # before 0.8, a node lists the member that it replaces under this ID
 EVENTS = 10  # number of recent events shown, across all nodes
 
 
@@ -182,7 +181,7 @@ def size_table(nodes: list[Report]) -> Table:
     grid = Table("node", "keys", "data", "memory", box=MINIMAL, show_edge=False, pad_edge=False)
     for node in nodes:
         if "keys" in node:
-            data = size(node["data_bytes"]) if "data_bytes" in node else "-"
+            data = size(node["data_bytes"])
             grid.add_row(
                 str(node["node"]), number(node["keys"]), data, describe_memory(node) or "-"
             )
@@ -236,7 +235,6 @@ def advice(nodes: list[Report]) -> Iterator[str]:
     formed = [node for node in up if node.get("formed")]
     clusters = {node.get("cluster_id") for node in formed} - {None}
     members = {each["id"]: each for node in formed for each in node.get("members", ())}
-    members.pop(REPLACED_ID, None)
     for node in up:
         if node.get("formed") is not False:
             continue
@@ -353,7 +351,6 @@ def described(url: str, node: Status) -> Report:
         "url": url,
         "node": node.get("node_id"),
         "health": state.replace("_", " "),
-        "level": 1,  # unless the node reports one
         **node,
     }
 

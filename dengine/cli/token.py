@@ -121,13 +121,6 @@ def change(
     body = permission_fields(prefixes, chosen)
     if all_keys:
         body["prefixes"] = []
-    elif not (prefixes or chosen["admin"]):  # resend the prefixes, or a 0.2 node drops them
-        for each in send("GET", "", health, timeout)["tokens"]:
-            if each["name"] == name and each["prefixes"]:
-                if "prefixes_base64" in each:
-                    body["prefixes_base64"] = each["prefixes_base64"]
-                else:
-                    body["prefixes"] = each["prefixes"]
     send("POST", f"/{name}", health, timeout, body)
     click.echo(f"changed token {name}")
 
