@@ -258,7 +258,7 @@ class Attachment(Pool):
     def _adopt(self, welcome: Welcome) -> None:
         """Check a node's process that this handle has not met, and map its memory."""
         node = json.loads(welcome.description)
-        if welcome.protocol != PROTOCOL:
+        if welcome.protocol != PROTOCOL or "terms" not in node:  # as before 0.9
             raise ConfigError(
                 f"{printable(self.directory)} is open with dengine "
                 f"{node['version']}, which cannot share it with {VERSION}; close it "
@@ -266,12 +266,12 @@ class Attachment(Pool):
             )
         if self.cluster not in ("", node["cluster"]):
             raise self._replaced_error()
-        terms = node.get("terms", [])
+        terms = node["terms"]
         self._check_recovery(welcome.process, terms)
         options = Options(*node["options"])._replace(user=welcome.user)
         check_agreement(self.directory, self.wanted, options)
         table, *store = welcome.files
-        memory = NodeMemory(table, node.get("layout") == layout(), "pins_with_reads" in node)
+        memory = NodeMemory(table, node["layout"] == layout())
         if store:
             memory.map(*store)
         if not self.cluster:
@@ -284,8 +284,7 @@ class Attachment(Pool):
         if welcome.process != self.process:  # another thread may have been faster
             self._replace_node(memory, welcome.process)
         self.unchecked_sources = {
-            options.settings["machines"][name]: source
-            for name, source in node.get("sources", {}).items()
+            options.settings["machines"][name]: source for name, source in node["sources"].items()
         }
         for path in [*self.unchecked_sources]:
             self.check_source(path)

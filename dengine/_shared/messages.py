@@ -39,7 +39,7 @@ class RowPage(Struct, Generic[T], array_like=True):
     rows: list[T]
     bound: bytes | None  # where the rest of the range starts, or in reverse ends
     is_last: bool
-    tree: PinnedTree | None = None  # nodes before 0.7 do not send it
+    tree: PinnedTree | None = None  # only if the reader can use it
 
 
 class FirstPage(Struct, Generic[T], array_like=True):
@@ -47,7 +47,7 @@ class FirstPage(Struct, Generic[T], array_like=True):
 
     revision: int
     count: int
-    page: RowPage[T] | None = None  # a node of 0.4 only takes the pin
+    page: RowPage[T]
 
 
 def page_of(message: list[Any]) -> Page:

@@ -76,10 +76,9 @@ class BaseRemotePin:
         self.revision = first.revision
         self._count = first.count
         self.page = first.page
-        if first.page is not None:
-            self._tree = first.page.tree
-            if first.page.is_last:
-                self._unpin.cancel()
+        self._tree = first.page.tree
+        if first.page.is_last:
+            self._unpin.cancel()
         return self
 
     def _on_page(self, part: int, data: bytes) -> RowPage[Any]:
@@ -116,9 +115,7 @@ class RemotePin(BaseRemotePin):
         """The same, with the first page of a range. If that is the last too, nothing is pinned."""
         arguments = self.id, of, part, FIRST_PAGE_ITEMS, PAGE_BYTES
         decode = partial(self._on_first_page, part)
-        return self._calls._read_page(
-            "first_page", arguments, decode, consistency, self._timeout, ("pin", (self.id,))
-        )
+        return self._calls._read_page("first_page", arguments, decode, consistency, self._timeout)
 
     def entry(self, key: bytes) -> Read | None:
         found: Read | None = self._calls._call(
@@ -168,9 +165,7 @@ class AsyncRemotePin(BaseRemotePin):
         """The same, with the first page of a range. If that is the last too, nothing is pinned."""
         arguments = self.id, of, part, FIRST_PAGE_ITEMS, PAGE_BYTES
         decode = partial(self._on_first_page, part)
-        return self._calls._read_page(
-            "first_page", arguments, decode, consistency, self._timeout, ("pin", (self.id,))
-        )
+        return self._calls._read_page("first_page", arguments, decode, consistency, self._timeout)
 
     def entry(self, key: bytes) -> Awaitable[Read | None]:
         return self._calls._call("pinned_entry", self.id, self.revision, key, timeout=self._timeout)

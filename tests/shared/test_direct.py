@@ -259,16 +259,13 @@ def test_stopped_node_is_not_read(path):
 
 
 @pytest.mark.long
-def test_table_for_older_releases(path):
+def test_table_has_its_progress_where_the_last_release_reads_it(path):
     with dengine.connect(path) as db:
         db["k"] = "v"
         welcome = greet(str(path), os.urandom(16), lambda: None)
-        mutex, held, applied, revision = struct.unpack(
-            "Q112x3Q", os.pread(welcome.files[0], 144, 0)
-        )
+        applied, revision = struct.unpack("2Q", os.pread(welcome.files[0], 16, 128))
         welcome.close_files()
         os.close(welcome.fd)
-    assert mutex != held
     assert applied > revision == 1
 
 

@@ -56,9 +56,8 @@ class StoreCalls(SharedCalls):
         decode: Callable[[bytes], T],
         consistency: str | None,
         timeout: float | None,
-        fallback: tuple[str, tuple[object, ...]] | None = None,
     ) -> T:
-        """Like `_call`, but `decode` gets MessagePack. A node of 0.4 gets the call `fallback`."""
+        """Like `_call`, but `decode` gets MessagePack."""
     def _call(
         self,
         name: str,
@@ -91,7 +90,6 @@ class EngineCalls(SharedCalls):
         decode: Callable[[bytes], T],
         consistency: str | None,
         timeout: float | None,
-        fallback: tuple[str, tuple[object, ...]] | None = None,
     ) -> Future[T]: ...
     @overload
     def _call(

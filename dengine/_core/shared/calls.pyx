@@ -197,9 +197,8 @@ cdef class SharedCalls(WriteCalls):
         return self.write(encode_revoke(id), EXISTED, timeout)
 
     # ------------------------------------------------------------------------------ other calls
-    def _read_page(self, str name, tuple args, decode, consistency, timeout, tuple fallback=None):
+    def _read_page(self, str name, tuple args, decode, consistency, timeout):
         cdef Request request = self.request(CALL, pack((name, args)), ENCODED, decode, timeout)
-        request.fallback = fallback
         request.policy = self.policy if consistency is None else parse_policy(consistency)
         return self.submit(request)
 

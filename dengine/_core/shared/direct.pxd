@@ -35,7 +35,6 @@ cdef class NodeMemory:
     cdef size_t size            # of the mapping
     cdef size_t file_size
     cdef bint same_layout
-    cdef readonly bint pins_with_reads      # the node is of 0.5 or later; see wire.pxd
 
     # Return the value or None. `r` then has the revisions.
     cdef object value(self, Reading *r, bytes key, uint8_t policy)

@@ -1,10 +1,7 @@
 class NodeMemory:
     """The memory of one run of a node, as an attached process maps it."""
 
-    pins_with_reads: bool
-    def __init__(
-        self, table: int = -1, same_layout: bool = False, pins_with_reads: bool = False
-    ) -> None:
+    def __init__(self, table: int = -1, same_layout: bool = False) -> None:
         """Map the node's table from a descriptor. Without one, there is nothing to read."""
     def map(self, store: int) -> None:
         """Map the node's store from a descriptor, unless the process's limits forbid it."""

@@ -63,7 +63,7 @@ ctypedef struct Walk:           # collects the items in [low, high)
 
 @cython.final
 cdef class NodeMemory:
-    def __cinit__(self, int table=-1, bint same_layout=False, bint pins_with_reads=False):
+    def __cinit__(self, int table=-1, bint same_layout=False):
         cdef void *at
         if table >= 0:
             at = mmap(NULL, sizeof(Table), PROT_READ, MAP_SHARED, table, 0)
@@ -71,7 +71,6 @@ cdef class NodeMemory:
                 raise OSError(errno, os.strerror(errno))
             self.table = <const Table *>at
             self.same_layout = same_layout
-        self.pins_with_reads = pins_with_reads
 
     def __dealloc__(self):
         unmap(self)

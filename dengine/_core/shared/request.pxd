@@ -41,7 +41,6 @@ cdef class Request:
     cdef bytes body
     cdef bytes key              # of a conditional write
     cdef object argument
-    cdef tuple fallback         # the call to make instead if the node has no `first_page`, or None
     cdef uint64_t begun_us
     cdef uint64_t deadline_us
     cdef list sessions          # the process's idle sessions

@@ -34,8 +34,6 @@ cdef class Session:
 @cython.final
 cdef class Request:
     cdef bytes encode(self, uint32_t id, NodeMemory node):
-        if unlikely(not node.pins_with_reads) and self.fallback is not None:
-            self.body = msgpack.encode(self.fallback)
         cdef size_t n = len(self.body)
         cdef bytes frame = PyBytes_FromStringAndSize(NULL, sizeof(RequestHead) + n)
         cdef RequestHead *head = <RequestHead *>PyBytes_AS_STRING(frame)

@@ -60,8 +60,7 @@ cdef class NodeTable:
             raise OSError(errno, os.strerror(errno))
         # Without robust futexes (macOS, emulators) the node never looks alive.
         cdef bint locked = not PORTABLE and hold_until_exit(<size_t>&table.mutex[0])
-        table.never = ~table.mutex[0]
-        table.alive = table.mutex[0] if locked else table.never
+        table.alive = table.mutex[0] if locked else ~table.mutex[0]
         table.base = heap_address()
         table.last_serial = int.from_bytes(os.urandom(7))       # with room to count
         hold_readers(table)

@@ -9,8 +9,7 @@
 # The body of a response with a status above CONFLICT is an exception (_model/remote_errors.py).
 # Responses may arrive in any order. A CALL with ID 0 gets none, and a stream gets many.
 #
-# Since 0.5, a READ whose `session.id` is not 0 also pins its revision under that ID, and there is
-# the call `first_page`. A node announces both with "pins_with_reads" in its description.
+# A READ whose `session.id` is not 0 also pins its revision under that ID.
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 cdef enum Kind:
@@ -40,4 +39,4 @@ cdef packed struct ResponseHead:
     uint64_t revision           # as in Outcome; READ: the store's
     uint64_t number             # as in Outcome; READ: the key's mod_revision
     uint8_t status
-    uint8_t unused[21]          # zeros, which keep releases 0.4 and 0.5 from caching the value
+    uint8_t unused[21]          # zeros; processes of 0.9 expect a head of this size

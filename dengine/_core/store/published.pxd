@@ -34,13 +34,10 @@ ctypedef struct Table:
     # A robust futex that the node holds until it exits. Its first word contains the holder's
     # thread ID, and the kernel marks that word when the thread dies.
     uint64_t mutex[15]
-    # Releases 0.4 and 0.5 know the fields up to `counter`. They use their read cache while the
-    # first word of the mutex equals `never`.
-    uint64_t never
+    uint64_t _padding0          # processes of 0.9 read the next two fields at these offsets
     uint64_t applied            # the node's applied index after its latest step
     uint64_t revision           # likewise
-    uint64_t _padding[14]
-    uint64_t counter[8]
+    uint64_t _padding[22]
     uint64_t alive              # the first word of the mutex while the node is alive
     uint64_t base               # the address of the file in the node's process
     # It is a single node that has applied its log, so no write is acknowledged without it.

@@ -76,7 +76,7 @@ class SharedServer(ServerState):
             "cluster": node.status()["cluster_id"],
             "options": options,
             "served": on_last_close is None,
-            "pins_with_reads": True,
+            "pins_with_reads": True,  # for processes of 0.9, like "level"
             "layout": layout(),
             "sources": {} if runner is None else runner.versions.sources,
         }

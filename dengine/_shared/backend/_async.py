@@ -59,8 +59,6 @@ class AsyncSharedBackend(SharedHandle, EngineCalls, AsyncCoreBackend):
         return self._call("scan", of, convert=page_of, consistency=consistency, timeout=timeout)
 
     async def _reader(self, timeout: float | None) -> tuple[AsyncReader, bool]:
-        if not self._attachment.node.pins_with_reads:
-            return await super()._reader(timeout)
         return AsyncSharedReader(self, timeout, False), True
 
     def _first_reader(self, timeout: float | None) -> Awaitable[tuple[AsyncReader, bool]]:

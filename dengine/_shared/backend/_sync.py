@@ -58,8 +58,6 @@ class SharedBackend(SharedHandle, StoreCalls, CoreBackend):
         return self._call("scan", of, convert=page_of, consistency=consistency, timeout=timeout)
 
     def _reader(self, timeout: float | None) -> tuple[Reader, bool]:
-        if not self._attachment.node.pins_with_reads:
-            return super()._reader(timeout)
         return SharedReader(self, timeout, False), True
 
     def _first_reader(self, timeout: float | None) -> tuple[Reader, bool]:
