@@ -21,38 +21,9 @@ log = logging.getLogger("dengine.shared")
 ESSENTIAL = ("cluster.node_id", "cluster.name", "access.required", "tls.", "machines")
 IGNORED = ("cluster.db_root_dir", "cluster.lock_timeout_ms")
 TO_CHANGE = "the options take effect once all processes have closed the store"
-# The settings of release 0.3, by section. Its processes reject options that have any other, so a
-# later setting is sent only if it differs from its default. Never add to this table.
-SETTINGS_OF_0_3 = {
-    "": "machines",
-    "cluster": "name node_id listen_address initial_cluster join db_root_dir lock_timeout_ms "
-    "count_downtime",
-    "raft.read_consistency": "default_policy lease_duration_ms",
-    "raft.persistence": "strategy flush_policy max_unflushed_ms",
-    "raft.election": "election_timeout_min_ms election_timeout_max_ms",
-    "raft.replication": "heartbeat_ms reconnect_min_ms reconnect_max_ms",
-    "raft.snapshot": "entries bytes keep_bytes",
-    "http": "host names port health_port request_timeout_ms idempotency_retention_ms "
-    "idle_timeout_ms header_timeout_ms max_connections max_pipeline max_line_bytes "
-    "max_header_bytes max_headers max_body_bytes",
-    "limits": "key_bytes value_bytes waiting_writes waiting_reads waiting_bytes",
-    "log": "segment_bytes mmap",
-    "watch": "history_bytes max_connections",
-    "etcd": "port client_urls history_ms max_streams",
-    "tls": "certificate key peer_certificate peer_key authority client_authority "
-    "client_certificates mixed",
-    "access": "required audit_file",
-    "tracing": "enabled",
-}
-
-
-def is_newer(name: str) -> bool:
-    """Return whether a setting was added after release 0.3."""
-    section, _, key = name.rpartition(".")
-    return key not in SETTINGS_OF_0_3.get(section, "").split()
-
-
-NEWER = tuple(filter(is_newer, FIELDS))
+# The settings that release 0.9 lacks. Its processes reject options that have one, so each is sent
+# only if it differs from its default.
+NEWER: tuple[str, ...] = ()
 
 
 class Options(NamedTuple):
@@ -156,7 +127,8 @@ def is_subset(part: object, whole: object) -> bool:
 
 def check_agreement(directory: str, wanted: Mapping[str, object], running: Options) -> None:
     """Raise ConfigError if the running node cannot stand in for the wanted one."""
-    values = {name: FIELDS[name].default for name in NEWER} | running.values()
+    # A node's options may leave out a setting that has its default.
+    values = {name: field.default for name, field in FIELDS.items()} | running.values()
     for name, value in wanted.items():
         found = values.get(name)
         if found == value or (name == "machines" and is_subset(value, found)):

@@ -30,15 +30,22 @@ def output_of(program, *arguments):
 
 
 def test_default_options_have_only_settings_that_the_last_release_knows(path):
-    known = json.loads((ROOT / "tests/released/surface-0.3.json").read_text())["settings"]
+    known = json.loads((ROOT / "tests/released/surface-0.9.json").read_text())["settings"]
     sent = dict(flattened(options_of(single(path), True, None).settings))
-    assert sent.keys() <= {*known, "machines"}
-    assert {*known} - sent.keys() == {"cluster.count_downtime"}  # which is None
+    assert sent.keys() <= {*known, "machines"}, "add it to NEWER in dengine/_shared/options.py"
 
 
-def test_newer_setting_is_sent_unless_it_has_its_default(path):
+def test_newer_setting_is_sent_unless_it_has_its_default(path, monkeypatch, caplog):
+    default = options_of(single(path), True, None)
+    monkeypatch.setattr("dengine._shared.options.NEWER", ("etcd.max_txn_ops",))
     config = single(path, overrides={"etcd.max_txn_ops": 5})
     assert options_of(config, True, None).settings["etcd"]["max_txn_ops"] == 5
+    without = options_of(single(path), True, None)
+    assert "max_txn_ops" not in without.settings["etcd"]
+
+    monkeypatch.undo()  # a helper of 0.9 also leaves out some defaults
+    check_agreement(str(path), default.values(), without)
+    assert not caplog.text
 
 
 def test_newer_section_is_left_out_with_its_last_setting():
