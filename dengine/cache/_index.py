@@ -33,7 +33,6 @@ BATCH = 128  # records that one transaction removes
 SAMPLE = 4 * BATCH  # eviction takes at most the least recently used quarter of a sample
 MEDIAN_SAMPLE = 64
 SPARE_SHARE = 32  # eviction frees up to this fraction of the cache, to serve many writes
-RESCAN_S = 60
 
 
 class Index:
@@ -117,7 +116,7 @@ class Index:
         }
 
     async def add_missing_uses(self) -> None:
-        """Search one more page for entries of release 0.3, and mark them as never used."""
+        """Search one more page for entries that 0.3 stored, and mark them as never used."""
         if (start := await resolve(self.latest.get(self.scanned))) == b"":  # complete
             return
         page = await resolve(self.latest.scan(self.records, start or b"", limit=SAMPLE))
@@ -127,8 +126,7 @@ class Index:
             for header, use in zip(headers, await self.last_uses(headers), strict=True)
             if use < 0
         ]
-        ttl = None if page.next else RESCAN_S
-        then.append({"put": {"key": self.scanned, "value": page.next or b"", "ttl": ttl}})
+        then.append({"put": {"key": self.scanned, "value": page.next or b""}})
         await self.commit([], then)
 
     # ---------------------------------------------------------------------------------- eviction

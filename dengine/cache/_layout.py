@@ -13,9 +13,6 @@ and any range of u/ is a random sample.
 The index and the sum change together, and a write requires that the sum leaves room for it. So the
 bound holds for any number of processes, wherever one of them dies. Every entry has a record, but a
 record may outlive an entry that has expired, was overwritten, or was deleted on a full disk.
-
-Release 0.3 may use the same cache. It relies on all of this, including `size_of`, except that it
-neither writes nor deletes the keys under u/.
 """
 
 from __future__ import annotations

@@ -185,6 +185,12 @@ def test_entries_without_a_recorded_use_go_first(store):
     assert (store.count("cache/k/new/"), "old/0000" in cache) == (1000, True)
 
 
+def test_index_is_searched_for_such_entries_only_once(store):
+    fill(dengine.Cache(store, max_bytes=100_000), "k", 200)
+    mark = store.item("cache/scanned")
+    assert (mark.value, mark.remaining) == (b"", None)
+
+
 def test_hashes_are_the_same_where_hashlib_refuses_blake2(store, monkeypatch):
     def refuse(*_, **__):
         raise ValueError("disabled for FIPS")
