@@ -212,7 +212,7 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
         if monotonic() >= self._limits_expire:
             try:
                 self._known_limits = await self._request(LIMITS, min(self._seconds(timeout), 1.0))
-            except RequestError:  # an older node without /limits
+            except RequestError:  # a proxy refuses the route
                 pass
             except Error:  # the next batch asks again
                 return self._known_limits

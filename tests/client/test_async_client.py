@@ -255,7 +255,7 @@ def test_tasks_that_share_a_range_get_each_key_once(peer: Peer) -> None:
 
 def test_an_outage_does_not_limit_later_batches(peer: Peer) -> None:
     def limits(handler: Handler) -> bool:
-        handler.answer(200, b'{"value_bytes":9e6,"body_bytes":9e6,"level":4}', Dengine_Revision="1")
+        handler.answer(200, b'{"value_bytes":9e6,"body_bytes":9e6}', Dengine_Revision="1")
         return True
 
     async def main() -> None:

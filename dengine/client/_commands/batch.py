@@ -20,7 +20,6 @@ from dengine.errors import BatchFullError, RequestError, TooLargeError
 if TYPE_CHECKING:
     from dengine.client._commands.messages import Change
 
-LARGE_COMMANDS_VERSION = 3  # the cluster version from which a command may exceed 1 MiB
 MAX_CHANGES = 10_000
 MAX_KEY_BYTES = 4096
 MIB = 1 << 20
@@ -31,14 +30,13 @@ ROOM = 3 * MIB // 2 - RESERVED_BYTES  # for the changes, in the body that a node
 
 
 class Limits(NamedTuple):
-    """A node's size limits. The defaults also apply to nodes that do not report any."""
+    """A node's size limits. The defaults apply behind a proxy that refuses GET /limits."""
 
     value_bytes: int = MIB
     body_bytes: int = 3 * MIB // 2
-    level: int = 2
     key_bytes: int = MAX_KEY_BYTES
-    consistency: str | None = None  # the default of its reads, which nodes report from 0.7 on
-    puts: int | None = None  # how many POST /puts takes, from 0.8 on
+    consistency: str | None = None  # the default of its reads
+    puts: int | None = None  # how many POST /puts takes
 
 
 DEFAULTS = Limits()
@@ -72,7 +70,6 @@ class Changes(BaseBatch):
         self._measured_count = 0  # of the first changes, which are measured only near a limit
         self._measured_size = 0  # of their shortest JSON
         self._limits: Limits | None = None  # fetched only once the defaults are exceeded
-        self._large = False  # it has a value above 1 MiB
         self._open: bool | None = None  # None before the `with` block
         self._if_revisions = if_revisions
         self._fence = fence
@@ -138,30 +135,22 @@ class Changes(BaseBatch):
             raise RuntimeError(
                 "a batch accepts changes only inside its `with` block; this change was not written"
             )
-        large = self._large or value > MIB
         size = self._measured_size
         rest = [*self._changes[self._measured_count :], change]
         if (
             len(self._changes) >= self._max_changes
             or self._data + key + value > MAX_DATA_BYTES
-            or not self._fits(size := size + len(self._json.shortest(rest)), large)
+            or not self._fits(size := size + len(self._json.shortest(rest)))
         ):
             raise BatchFullError(
                 f"the batch is full with {len(self)} changes in {self._data} bytes (limits: "
-                f"{self._max_changes} changes, 16 MiB, the node's http.max_body_bytes, and 1 MiB "
-                "before `dengine upgrade`); this change was not added, so commit the batch and "
-                "start another"
+                f"{self._max_changes} changes, 16 MiB and the node's http.max_body_bytes); this "
+                "change was not added, so commit the batch and start another"
             )
-        self._large = large
         return size
 
-    def _fits(self, size: int, large: bool) -> bool:
-        """Return whether the body fits. In an older cluster, only a `large` batch may grow."""
-        if size <= ROOM:
-            return True
-        node = self._node_limits()
-        may_grow = large or node.level >= LARGE_COMMANDS_VERSION
-        return may_grow and size + RESERVED_BYTES <= node.body_bytes
+    def _fits(self, size: int) -> bool:
+        return size <= ROOM or size + RESERVED_BYTES <= self._node_limits().body_bytes
 
     def _node_limits(self) -> Limits:
         return self._limits or DEFAULTS
@@ -211,7 +200,7 @@ class ClientBatch(Changes, Batch):
         if self._limits is None:
             try:
                 self._limits = self._get_limits()
-            except RequestError:  # an older node without /limits
+            except RequestError:  # a proxy refuses the route
                 self._limits = DEFAULTS
         return self._limits
 
