@@ -3,8 +3,8 @@
 Each contender creates a key from the lock's name and the id of its own lease, and attaches the key
 to that lease. The oldest key holds the lock. Its revision is the fencing token, which therefore
 grows with each holder. A waiter watches only the key just ahead of its own, and within a process
-only the first waiter watches at all, so a release wakes a single waiter. From cluster version 5,
-one commit creates the lease and the key, and says whether the key is the oldest.
+only the first waiter watches at all, so a release wakes a single waiter. One commit creates the
+lease and the key, and says whether the key is the oldest.
 
 BaseLock has the protocol. Lock adds waiting for threads, and async_locks.py for asyncio tasks.
 """
@@ -21,9 +21,8 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from bisect import insort
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from functools import partial
 from inspect import (
     Parameter,
     isasyncgenfunction,
@@ -54,7 +53,6 @@ from dengine._recipes.leases import BlockExit, Lease, LeaseBackend, block_of
 from dengine._system.clock import monotonic
 from dengine._system.fork_hooks import call_after_fork
 from dengine.errors import (
-    ConflictError,
     Error,
     LeaseLostError,
     NotProposedError,
@@ -249,8 +247,6 @@ class BaseLock(ABC, Generic[E]):
         is_retry = False
         while True:
             self._lease = self._backend.lease(self._lease.ttl)
-            self._revision = 0
-            self._is_first = False
             try:
                 await self._revoke_abandoned()
                 self._lease._set_timeout(self._request_timeout(end))
@@ -289,26 +285,26 @@ class BaseLock(ABC, Generic[E]):
         return max(left, MIN_REQUEST_S) if self._timeout and left < SHORT_TIMEOUT_S else None
 
     async def _grant(self, ttl: float, seconds: float | None) -> int:
-        """Create the lease, and if possible our key with it. Return the lease's id."""
-        lease = self._lease
-        id = new_lease_id()
+        """Create the lease and our key. Return the lease's id."""
+        with suppress(RequestError):  # the id may be in use, which has no error code of its own
+            return await self._join(new_lease_id(), ttl, seconds)
+        return await self._join(new_lease_id(), ttl, seconds)
+
+    async def _join(self, id: int, ttl: float, seconds: float | None) -> int:
         try:
-            lease._expect_grant(id)
+            self._lease._expect_grant(id)
             self._revision, self._is_first = await resolve(
                 self._backend._join_lock(self._name.key(id), owner(), id, ttl, seconds)
             )
-        except (RequestError, NotProposedError) as error:
-            lease._forget_grant()
-            if isinstance(error, NotProposedError):
-                raise
-        return lease._id or await resolve(self._backend._grant(ttl, seconds))
+        except (RequestError, NotProposedError):
+            self._lease._forget_grant()
+            raise
+        return id
 
     async def _wait(self, end: float, new_event: Callable[[], E], loop: object = None) -> None:
         """Return once we hold the lock. The event is a thread's or a task's."""
         key = self._name.key(self._lease.id)
         self._lease._set_timeout(REVOKE_TIMEOUT_S if self._timeout else None)  # in case we give up
-        if not self._revision:
-            self._revision = await self._retry(partial(self._enqueue, key), end)
         if not self._is_first:
             await self._wait_in_queue(end, new_event(), loop)
         self._lease.check()  # the process may have been paused
@@ -319,7 +315,7 @@ class BaseLock(ABC, Generic[E]):
         name = id(self._backend), self._name.raw, loop
         with queued(name, self._revision, event, self._lease) as self._queue:
             await self._wait_for_event(event, end)
-            while (position := await self._retry(self._position, end)).ahead:
+            while (position := await self._position_by(end)).ahead:
                 is_waiter = LEASE_ID.fullmatch(position.ahead, len(self._name.waiters))
                 if not is_waiter:
                     log.warning("the key %r blocks the lock %s", position.ahead, self._name)
@@ -333,24 +329,14 @@ class BaseLock(ABC, Generic[E]):
                 else:
                     await self._wait_for_change(position.ahead, position.revision, end)
 
-    async def _retry(self, request: Callable[[float | None], Awaitable[T]], end: float) -> T:
+    async def _position_by(self, end: float) -> QueuePosition:
         while True:
             try:
-                return await request(self._request_timeout(end))
+                return await self._position(self._request_timeout(end))
             except UnavailableError:
                 if self._lease.lost or monotonic() > end:
                     raise
                 await self._sleep(RETRY_DELAY_S)
-
-    async def _enqueue(self, key: bytes, seconds: float | None) -> int:
-        """Create our key and return its revision, the fencing token."""
-        put: Callable[..., Awaitable[int] | int] = self._backend.put
-        if seconds:
-            put = partial(put, timeout=seconds)
-        try:
-            return await resolve(put(key, owner(), if_revision=0, lease=self._lease.id))
-        except ConflictError as conflict:  # an earlier attempt with an unknown outcome created it
-            return conflict.revision
 
     async def _position(self, seconds: float | None) -> QueuePosition:
         """Read our position, waiting no longer than the lease lasts. Raise LeaseLostError."""

@@ -118,7 +118,6 @@ class Attachment(Pool):
         self.handle = os.urandom(16)
         self.process = b""  # the node's process that `node` belongs to
         self.has_connected = False
-        self.level = 0  # the cluster version when it met the node's process; 0 before release 0.6
         self.unchecked_sources: dict[str, str] = {}  # the node's hashes, by import path
         # Not a WeakSet, whose callback is Python code and would swallow Ctrl-C.
         self._links: set[weakref.ref[Link]] = set()
@@ -279,7 +278,6 @@ class Attachment(Pool):
             self.is_served = node["served"]
         if self.is_served == node["served"]:
             self.options = options
-        self.level = node.get("level", 0)
         self.term = terms[-1][0] if terms and options.from_directory else None
         if welcome.process != self.process:  # another thread may have been faster
             self._replace_node(memory, welcome.process)

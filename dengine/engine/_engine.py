@@ -336,7 +336,7 @@ class Engine(EngineBase, BaseEngine):
         self, prefix: bytes, key: bytes, token: int, timeout: float
     ) -> QueuePosition:
         pin = await self._pin(consistency="linearizable", timeout=min(timeout, RECHECK_S))
-        return QueuePosition(*leases.predecessor(self._driver, pin, prefix, key, token))
+        return QueuePosition(*leases.predecessor(pin, prefix, key, token))
 
     # ------------------------------------------------------------------------------- leadership
     @property

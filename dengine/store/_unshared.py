@@ -163,7 +163,7 @@ class Store(LocalStore, BaseStore):
     def _lock_position(
         self, prefix: bytes, key: bytes, token: int, timeout: float
     ) -> QueuePosition:
-        return QueuePosition(*leases.predecessor(self._driver, self._pin(), prefix, key, token))
+        return QueuePosition(*leases.predecessor(self._pin(), prefix, key, token))
 
     def _machine(self, name: str, kind: type[Machine] | None) -> MachineCalls:
         if self._runner is None:

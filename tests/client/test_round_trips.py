@@ -71,7 +71,7 @@ CALLS = {
     "add": (lambda db: db.add("trips/n"), 2, 1, 2),
     "update": (lambda db: db.update({"trips/a": "1", "trips/b": "2"}), 2, 1, 2),
     "transact": (lambda db: db.transact(swap), 4, 3, 4),
-    "free lock": (free_lock, 4, 2, 3),
+    "free lock": (free_lock, 3, 2, 3),
 }
 
 

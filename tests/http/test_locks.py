@@ -8,12 +8,11 @@ from urllib.parse import quote
 
 import pytest
 
-from dengine import AsyncClient, Client, errors
+from dengine import Client, errors
 from dengine.client._commands import kv, leases
 from tests.security.harness import create_token, token_request
 from tests.shared.processes import paused
 from tests.support.cluster import SLOW_ELECTIONS, Cluster, eventually, free_ports, request
-from tests.support.engines import run
 
 SOON_S = 10
 
@@ -147,25 +146,13 @@ def test_failed_request_cannot_take_the_lock_later(client, monkeypatch, is_overt
     assert (client.count("overtaken/"), client._unconfirmed) == (0, {})
 
 
-@pytest.mark.long
-def test_lock_below_cluster_version_5_with_a_frozen_node(tmp_path):
-    """A refused write would leave the outcome of the attempt on the frozen node unknown."""
-
-    async def lock_in_a_task():
-        async with AsyncClient(urls) as client, client.lock("async") as lock:
-            assert lock.token
-
-    cluster = Cluster(tmp_path, settings=SLOW_ELECTIONS)
-    cluster.prelude = "import dengine._core.node.status as status; status.HIGHEST_VERSION = 4"
-    with cluster:
-        leader = cluster.wait_leader()
-        nodes = sorted(cluster.nodes.values(), key=lambda node: node.id == leader)
-        urls = [f"127.0.0.1:{node.http}" for node in nodes]
-        with paused(nodes[0].process.pid):
-            with Client(urls) as client, client.lock("blocking") as lock:
-                assert lock.token
-            run(lock_in_a_task())
-        assert request(nodes[-1].http, "GET", "/limits").json["level"] == 4
+def test_lock_fails_at_once_if_a_proxy_refuses_its_route(peer):
+    peer.fail = lambda handler: handler.answer(404, b"") or True
+    with Client(peer.url) as client:
+        with pytest.raises(errors.RequestError, match="status 404"), client.lock("refused"):
+            pass
+        assert not client._unconfirmed
+    assert {each.partition("?")[0] for each in peer.requests} == {"POST /waiter"}
 
 
 def test_lock_without_any_node_is_known_to_have_failed():

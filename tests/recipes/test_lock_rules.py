@@ -38,9 +38,9 @@ WATCHDOG_MUTANTS = {
 class Lease:
     """A fake lease without a key, which expires after `expires_after` reads of a queue."""
 
-    def __init__(self, store: Store, id: int, expires_after: int) -> None:
-        self.store, self.id, self.expires_after = store, id, expires_after
-        self._id, self._exiting = id, False
+    def __init__(self, store: Store, expires_after: int) -> None:
+        self.store, self.expires_after = store, expires_after
+        self.id, self._id, self._exiting = 0, 0, False
         self.ttl, self.why, self.remaining = 10.0, "", 5.0
 
     @property
@@ -51,7 +51,10 @@ class Lease:
         if self.lost:
             raise LeaseLostError("expired")
 
-    def _enter(self, *_: object) -> None: ...
+    def _enter(self, grant: Any, block: object) -> None:
+        self.id = self._id = grant(self.ttl, None)
+
+    def _expect_grant(self, id: int) -> None: ...
     def _set_timeout(self, timeout: float | None) -> None: ...
     def _end_block(self) -> None: ...
 
@@ -75,12 +78,13 @@ class Store:
     def lease(self, ttl: float) -> Lease:
         self.leases += 1
         expires_after = self.expires_after.pop(0) if self.expires_after and self.leases > 1 else 99
-        return Lease(self, self.leases, expires_after)
+        return Lease(self, expires_after)
 
-    def put(self, key: bytes, value: str, *, if_revision: int, lease: int | None = None) -> int:
+    def _join_lock(self, key: bytes, value: str, lease: int, *_: object) -> tuple[int, bool]:
+        """It never says that the key is first, so that the lock reads its position."""
         self.revision += 1
         self.keys.append((KeyValue(key, value.encode(), self.revision), lease))
-        return self.revision
+        return self.revision, False
 
     def _lock_entry(self, key: bytes, timeout: float) -> KeyValue | None:
         return next((seen for seen, _ in self.keys if seen.key == key), None)
@@ -139,7 +143,7 @@ def test_waiter_stays_behind_the_holder_when_another_leaves(
 
     store = Store()
     for id in (101, 102):
-        store.put(locks.Name("a").key(id), "another process", if_revision=0, lease=id)
+        store._join_lock(locks.Name("a").key(id), "another process", id)
     monkeypatch.setattr(locks.Lock, "_next_event", leave)
     with locks.Lock(store, "a", 10, None) as lock:
         assert [seen.revision for seen, _ in store.keys] == [lock.token]
@@ -150,10 +154,10 @@ def test_candidate_revokes_only_its_own_abandoned_lease() -> None:
     with locks.Lock(store, "a", 10, 0) as previous:
         id = previous._lease.id
     key = locks.Name("a").key(id)
-    store.put(key, locks.owner(), if_revision=0, lease=id)
+    store._join_lock(key, locks.owner(), id)
     with locks.Lock(store, "a", 10, 0)._campaign(previous):
         assert store._lock_entry(key, 0) is None
-    store.put(key, "another process", if_revision=0, lease=id)
+    store._join_lock(key, "another process", id)
     with pytest.raises(TimeoutError), locks.Lock(store, "a", 10, 0)._campaign(previous):
         pass
 

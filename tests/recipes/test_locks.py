@@ -210,39 +210,6 @@ def test_waiter_that_loses_its_lease_queues_again(
     assert "lost our place in the queue for the lock 'place'" in caplog.text
 
 
-class UnknownOutcome:
-    """Wraps a store like one below cluster version 5, whose first put has an unknown outcome."""
-
-    def __init__(self, holder: Any, applied: bool) -> None:
-        self.holder, self.applied, self.calls = holder, applied, 0
-
-    def _join_lock(self, *_: Any) -> None:
-        raise errors.RequestError("not upgraded")
-
-    def put(self, *arguments: Any, **named: Any) -> int:
-        self.calls += 1
-        if self.calls > 1:
-            return int(self.holder.put(*arguments, **named))
-        if self.applied:
-            self.holder.put(*arguments, **named)
-        raise OutcomeUnknownError("no response")
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self.holder, name)
-
-
-@pytest.mark.parametrize("applied", [False, True])
-def test_unknown_outcome_leaves_exactly_one_queue_entry(
-    holder: Any, applied: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.01)
-    unsure = UnknownOutcome(holder, applied)
-    with locks.Lock(unsure, "unsure", 10, None) as lock:
-        assert queue_length(holder, "unsure") == 1
-        holder.put("k", "v", fence=lock)
-    assert unsure.calls == 2
-
-
 # ------------------------------------------------------------------------------------- processes
 HOLDER = """
 import sys, time
@@ -469,10 +436,10 @@ def test_lock_is_released_if_its_response_is_lost(
 def test_lease_of_another_holder_survives_the_choice_of_its_id(
     holder: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(locks, "new_lease_id", lambda: 7)
+    monkeypatch.setattr(locks, "new_lease_id", iter([7, 7, 8]).__next__)
     with holder.lock("one"):
         with holder.lock("two") as two:
-            assert two._lease.id != 7
+            assert two._lease.id == 8
         assert (queue_length(holder, "one"), queue_length(holder, "two")) == (1, 0)
 
 

@@ -3,7 +3,6 @@ from collections.abc import Iterable
 
 from dengine._core.calls.engine import Consistency, EngineBase
 from dengine._core.calls.store import LocalStore
-from dengine._core.node.driver import Driver
 from dengine._core.store.kv import Pin
 from dengine._model.types import Bytes, RawItem
 
@@ -74,7 +73,5 @@ def item_sync(
     timeout: float | None = None,
 ) -> RawItem | None: ...
 def is_expiring(store: LocalStore) -> bool: ...
-def predecessor(
-    driver: Driver, pin: Pin, prefix: bytes, key: bytes, token: int
-) -> tuple[bytes | None, int, bool]:
+def predecessor(pin: Pin, prefix: bytes, key: bytes, token: int) -> tuple[bytes | None, int, bool]:
     """Return the fields of a QueuePosition (_recipes/backend/) for `key` in a lock's queue."""

@@ -12,14 +12,12 @@ from dengine._core.calls.engine cimport AsyncCall, EngineBase, Failure
 from dengine._core.calls.future cimport done_future
 from dengine._core.calls.store cimport Call, LocalStore
 from dengine._core.node.core cimport Core
-from dengine._core.node.driver cimport Driver
 from dengine._core.store.command cimport DELETE, GET, GRANT, encode_grant, encode_revoke, text
 from dengine._core.store.kv cimport KV, Pin, value_of
 from dengine._core.store.leases cimport deadline_of, id_of, keys_of, ttl_of
 from dengine._core.store.scan cimport KEYS, Scan, scan_of
 from dengine._core.store.state cimport ReplicatedState
 from dengine._core.store.tree cimport Cursor, tree_next, tree_seek
-from dengine._core.store.versions cimport PROTECTED_LOCKS_VERSION
 
 from dengine._core.store.txn_builder import with_idempotency_key
 from dengine.errors import ConflictError, RequestError
@@ -84,8 +82,7 @@ cdef list ended_leases(ReplicatedState state, bytes ids):
     return out
 
 
-def predecessor(Driver driver not None, Pin pin not None, bytes prefix not None, bytes key not None,
-                uint64_t token):
+def predecessor(Pin pin not None, bytes prefix not None, bytes key not None, uint64_t token):
     """Return the fields of a QueuePosition (_recipes/locks.py) for `key` in a lock's queue."""
     cdef Scan scan = scan_of(pin.root, prefix, b"", None, None, False, KEYS)
     cdef const Item *item = scan.step()
@@ -101,9 +98,7 @@ def predecessor(Driver driver not None, Pin pin not None, bytes prefix not None,
         item = scan.step()
     if not queued or found == NULL:
         return b"" if queued else None, pin.revision, False
-    # While locks are not protected, a write can detach a live holder's key from its lease.
-    cdef bint is_abandoned = (driver.core.state.cluster_version >= PROTECTED_LOCKS_VERSION
-                              and found.lease == 0 and found.key_size == len(key))
+    cdef bint is_abandoned = found.lease == 0 and found.key_size == len(key)
     return found.data[:found.key_size], pin.revision, is_abandoned
 
 

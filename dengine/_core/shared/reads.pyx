@@ -56,7 +56,7 @@ def lease_keys(Driver driver, dict pins, uint64_t id):
 
 
 def lock_position(Driver driver, dict pins, prefix, key, token):
-    return predecessor(driver, driver.core.kv.pin(), prefix, key, token)
+    return predecessor(driver.core.kv.pin(), prefix, key, token)
 
 
 def scan(Driver driver, dict pins, list of not None):

@@ -9,7 +9,6 @@ from dengine._model.arguments import Duration, Fence, LeaseOrId
 from dengine._model.outcomes import Operations, Outcome
 from dengine._model.types import Bytes, Write
 
-LOCK_VERSION = 5  # the cluster version from which one commit creates a lock's lease and key
 RangePart = Literal["items", "keys", "values"]
 WatchedKeys = tuple[Bytes | None, Bytes | None, Bytes | None, Bytes | None]  # key, prefix, bounds
 

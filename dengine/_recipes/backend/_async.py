@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Collection, Coroutine, Iterable, Mapping
 from typing import Any, TypeVar
 
-from dengine._model.arguments import Fence, LeaseOrId, RangeArguments
+from dengine._model.arguments import Fence, RangeArguments
 from dengine._model.types import Bytes, Consistency, Entry, Item, Page, Write
 from dengine._recipes.backend import MachineCalls, QueuePosition, RangePart, WatchedKeys, Writes
 from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch
@@ -123,7 +123,7 @@ class AsyncBackend(ABC):
     ) -> Awaitable[tuple[int, bool]]:
         """Create the lease and its key. Return the token, and whether the key is surely the oldest.
 
-        Raise RequestError if the node or the cluster version is too old for that.
+        Raise RequestError if a lease has that id.
         """
 
     @abstractmethod
@@ -143,16 +143,7 @@ class AsyncBackend(ABC):
     @abstractmethod
     def _machine(self, name: str, kind: type[Any] | None) -> MachineCalls: ...
 
-    # ------------------------------------- the public methods that a lock calls, with its arguments
-    @abstractmethod
-    def put(
-        self,
-        key: Bytes,
-        value: Bytes,
-        *,
-        if_revision: int | None = None,
-        lease: LeaseOrId | None = None,
-    ) -> Awaitable[int]: ...
+    # -------------------------------------- the public method that a lock calls, with its arguments
     @abstractmethod
     def delete(self, key: Bytes) -> Awaitable[bool]: ...
 

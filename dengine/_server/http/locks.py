@@ -122,7 +122,7 @@ class Locks:
             _, _, mod_revision, _, _, key_lease = row
             if key_lease == lease:
                 token = mod_revision
-        position = predecessor(self.engine._driver, pin, name.waiters, key, token)
+        position = predecessor(pin, name.waiters, key, token)
         return token, backend.QueuePosition(*position)
 
     async def enqueue(self, request: Request, key: bytes, value: bytes, lease: int) -> None:
@@ -173,7 +173,7 @@ class Locks:
         prefix = name + separator
         authorize(request.caller, "keys", prefix=prefix)
         pin, _ = await gate.row(self.engine, "linearizable", key)
-        ahead, read_at, orphan = predecessor(self.engine._driver, pin, prefix, key, token)
+        ahead, read_at, orphan = predecessor(pin, prefix, key, token)
         position = QueuePosition(
             ahead is not None, quote(ahead[len(prefix) :]) if ahead else None, orphan
         )

@@ -6,15 +6,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Collection
 from typing import TYPE_CHECKING
 
-from dengine._core.calls import writes
 from dengine._core.calls.store import as_bytes
 from dengine._core.shared.calls import EngineCalls
 from dengine._core.store.scan import Part
 from dengine._local.backend._async import AsyncCoreBackend
 from dengine._model.arguments import RangeArguments
-from dengine._model.outcomes import failure
 from dengine._model.types import PAGE_ITEMS, Bytes, Consistency, Item, Page, item_of
-from dengine._recipes.backend import LOCK_VERSION, QueuePosition
+from dengine._recipes.backend import QueuePosition
 from dengine._recipes.interfaces import MachineProxy
 from dengine._recipes.transact._async import AsyncReader
 from dengine._shared.calls import SharedHandle, SharedMachine, machine_class
@@ -74,13 +72,6 @@ class AsyncSharedBackend(SharedHandle, EngineCalls, AsyncCoreBackend):
         return self._call(
             "lease_keys", id, convert=list, consistency="linearizable", timeout=timeout
         )
-
-    def _join_lock(
-        self, key: bytes, value: str, lease: int, ttl: float, timeout: float | None
-    ) -> Awaitable[tuple[int, bool]]:
-        if self._attachment.level < LOCK_VERSION:  # a node of 0.5 would close the connection
-            raise failure("NOT_UPGRADED")
-        return self._commit(writes.lock(key, value, lease, ttl), timeout)
 
     def _lock_position(
         self, prefix: bytes, key: bytes, token: int, timeout: float

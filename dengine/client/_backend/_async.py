@@ -11,20 +11,18 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from dengine import errors
 from dengine._api._async import AsyncDatabase
 from dengine._model.arguments import RangeArguments, check_consistency, check_keys
-from dengine._model.outcomes import OUTCOMES, failure, values_too_large
+from dengine._model.outcomes import OUTCOMES, values_too_large
 from dengine._model.types import Bytes, Consistency, Entry, Item, Page
 from dengine._recipes.async_takes import EVENT_WAIT_S, take
-from dengine._recipes.backend import LOCK_VERSION, QueuePosition, RangePart, WatchedKeys, Writes
+from dengine._recipes.backend import QueuePosition, RangePart, WatchedKeys, Writes
 from dengine._recipes.deletions import delete_in_chunks
 from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch, MachineProxy
 from dengine._recipes.locks import RETRY_DELAY_S
 from dengine._recipes.mirrors import State
 from dengine._recipes.transact import Bounds, KeyValue, Read
 from dengine._recipes.transact._async import AsyncReader
-from dengine._system.clock import monotonic
 from dengine.client._base import BaseClient
 from dengine.client._commands import kv, leases, ranges, txn
-from dengine.client._commands.batch import LIMITS
 from dengine.client._commands.kv import Request
 from dengine.client._commands.machines import RemoteMachine
 from dengine.client._commands.watch import WatchState
@@ -33,7 +31,6 @@ from dengine.client._connection import ResponseStream
 if TYPE_CHECKING:
     from dengine._machines.base import Machine
 
-VERSION_CACHE_S = 60.0
 OPEN_WATCH_S = 2.0  # for `pop`, which can do without the watch
 T = TypeVar("T")
 
@@ -42,8 +39,6 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
     """The primitives of AsyncClient, which supplies the ways to send a request and wait for it."""
 
     _writes: Writes = txn.HttpWrites
-    _known_level = 0  # the cached cluster version
-    _level_expires = float("-inf")
 
     @abstractmethod
     def _request(self, request: Request[T], timeout: float | None) -> Awaitable[T]:
@@ -204,33 +199,13 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
     async def _join_lock(
         self, key: bytes, value: str, lease: int, ttl: float, timeout: float | None
     ) -> tuple[int, bool]:
-        if await self._cluster_version(timeout) < LOCK_VERSION:
-            raise failure("NOT_UPGRADED")
         header = kv.idempotency_header()
         try:
             return await self._request_for_lease(leases.join_lock(key, value, ttl, header), timeout)
-        except errors.RequestError:
-            self._known_level = 0  # the cluster may have been restored, or a proxy may refuse it
-            raise
         except BaseException as error:
-            if not isinstance(error, errors.NotProposedError):
+            if not isinstance(error, (errors.RequestError, errors.NotProposedError)):
                 self._unconfirmed[lease] = header
             raise
-
-    async def _cluster_version(self, timeout: float | None) -> int:
-        """Return the cached cluster version, before a write. Raises NotProposedError."""
-        if monotonic() >= self._level_expires:
-            try:
-                limits = await self._request_for_lease(LIMITS, timeout)
-                self._known_level = limits.level
-            except errors.RequestError:  # an older node without /limits
-                self._known_level = 0
-            except errors.NotProposedError:
-                raise
-            except errors.UnavailableError as error:
-                raise errors.NotProposedError(f"nothing was changed, because {error}") from None
-            self._level_expires = monotonic() + VERSION_CACHE_S
-        return self._known_level
 
     def _lock_entry(self, key: bytes, timeout: float) -> Awaitable[Entry | None]:
         return self._drive(kv.entry(key, "linearizable"), timeout)
