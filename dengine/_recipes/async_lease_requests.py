@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from dengine._recipes.backend._async import AsyncBackend
@@ -19,9 +18,8 @@ from dengine._recipes.lease_state import (
     Renewals,
     log,
     now,
-    to_verify,
 )
-from dengine.errors import ClosedError, Error
+from dengine.errors import ClosedError
 
 AsyncGrant = Callable[[float, float | None], Awaitable[int]]  # has the signature of `_grant`
 L = TypeVar("L", bound="AsyncLeaseRequests")
@@ -62,7 +60,7 @@ class AsyncRenewerRequests(Generic[L]):
     renewals: Renewals[L]
 
     async def _send_renewal(self, due: dict[int, L], sent: float, seconds: float) -> None:
-        """Renew the leases within `seconds`, and check the keys of the locks that they hold."""
+        """Renew the leases within `seconds`."""
         backend = next(iter(due.values()))._backend
         try:
             gone = await backend._renew(due.keys(), seconds)
@@ -74,10 +72,6 @@ class AsyncRenewerRequests(Generic[L]):
         except Exception as error:  # the next attempt may succeed
             log.warning("failed to renew %d leases: %s", len(due), error)
             self.renewals.failed()
-        else:
-            with suppress(Error):
-                for lease in to_verify(due.values()):
-                    lease._verify(await backend._lock_entry(lease._lock_key, SIDE_TIMEOUT_S))
         self.renewals.end(due, sent)
 
     async def _retry_release(self) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable
-from contextlib import suppress
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from dengine._recipes.backend._sync import Backend
@@ -15,9 +14,8 @@ from dengine._recipes.lease_state import (
     Renewals,
     log,
     now,
-    to_verify,
 )
-from dengine.errors import ClosedError, Error
+from dengine.errors import ClosedError
 
 Grant = Callable[[float, float | None], int]  # has the signature of `_grant`
 L = TypeVar("L", bound="LeaseRequests")
@@ -58,7 +56,7 @@ class RenewerRequests(Generic[L]):
     renewals: Renewals[L]
 
     def _send_renewal(self, due: dict[int, L], sent: float, seconds: float) -> None:
-        """Renew the leases within `seconds`, and check the keys of the locks that they hold."""
+        """Renew the leases within `seconds`."""
         backend = next(iter(due.values()))._backend
         try:
             gone = backend._renew(due.keys(), seconds)
@@ -70,10 +68,6 @@ class RenewerRequests(Generic[L]):
         except Exception as error:  # the next attempt may succeed
             log.warning("failed to renew %d leases: %s", len(due), error)
             self.renewals.failed()
-        else:
-            with suppress(Error):
-                for lease in to_verify(due.values()):
-                    lease._verify(backend._lock_entry(lease._lock_key, SIDE_TIMEOUT_S))
         self.renewals.end(due, sent)
 
     def _retry_release(self) -> None:

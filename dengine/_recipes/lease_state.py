@@ -10,11 +10,10 @@ from __future__ import annotations
 import logging
 import os
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
 from typing import Generic, TypeVar
 
 from dengine._model.arguments import Duration, check_ttl
-from dengine._model.types import Entry, Item
 from dengine.errors import (
     ClosedError,
     Error,
@@ -39,7 +38,6 @@ REVOKE_TIMEOUT_S = 1.0  # timeout for revoking a lease that is lost, or whose ta
 SIDE_TIMEOUT_S = 0.3  # timeout for the renewer's requests other than renewals
 MIN_TIMEOUT_S = 0.1  # shortest timeout of a request for a lease that is about to be lost
 LATE_S = 1.0  # a renewal that is overdue by this much shows an outage, for twice as long after it
-MAX_VERIFIED = 16  # lock keys that are checked after one renewal
 ENDED = "it was released by its holder"
 ALREADY_USED = "a lease can be entered only once; create a new one"
 
@@ -87,8 +85,6 @@ class BaseLease:
         self._process = 0  # the process that may revoke it; 0 if there is nothing to revoke
         self._block: Block = no_block
         self._lock_key = b""  # the key of the lock that it holds, if any
-        self._lock_token = 0  # the revision of that key
-        self._verified = 0.0  # when that key was last read
 
     @property
     def _exiting(self) -> bool:
@@ -118,9 +114,8 @@ class BaseLease:
     def _set_timeout(self, timeout: float | None) -> None:
         self._timeout = timeout
 
-    def _hold_lock(self, key: bytes, token: int) -> None:
+    def _hold_lock(self, key: bytes) -> None:
         """Record that `key` holds a lock. Requests get the default timeout from now on."""
-        self._lock_token = token  # first, as the renewer verifies it once it sees the key
         self._lock_key = key
         self._timeout = None
 
@@ -142,16 +137,6 @@ class BaseLease:
     def _shows_outage(self) -> bool:
         """Return whether the cluster is failing to renew the lease, or was until a moment ago."""
         return self._is_overdue() or now() < self._late_at + 2 * LATE_S
-
-    def _verify(self, entry: Entry | Item | None) -> None:
-        """Check the lock's key, which any write can remove below cluster version 3."""
-        self._verified = now()
-        if (
-            self._lock_key
-            and not self._exiting
-            and (entry is None or entry.mod_revision != self._lock_token)
-        ):
-            self._lose("its key was deleted or overwritten")
 
     def _lose(self, why: str) -> None:
         self._why = self._why or why
@@ -298,11 +283,3 @@ class Renewals(Generic[L]):
             self.failed()
             if now() < lease._sent + 2 * lease.ttl:  # leases do not age while there is no leader
                 self._unreleased[id] = lease
-
-
-def to_verify(leases: Iterable[L]) -> list[L]:
-    """Return the leases whose lock keys should be checked next."""
-    return sorted(
-        (each for each in leases if each._lock_key and not each.lost),
-        key=lambda each: each._verified,
-    )[:MAX_VERIFIED]

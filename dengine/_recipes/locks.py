@@ -309,7 +309,7 @@ class BaseLock(ABC, Generic[E]):
             await self._wait_in_queue(end, new_event(), loop)
         self._lease.check()  # the process may have been paused
         self.token = self._revision
-        self._lease._hold_lock(key, self.token)
+        self._lease._hold_lock(key)
 
     async def _wait_in_queue(self, end: float, event: E, loop: object) -> None:
         name = id(self._backend), self._name.raw, loop

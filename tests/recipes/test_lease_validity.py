@@ -215,24 +215,6 @@ def test_stuck_async_renewal_does_not_hold_back_the_next(clock: Clock) -> None:
     run(main())
 
 
-@pytest.mark.parametrize("entry", [None, SimpleNamespace(mod_revision=6)])
-def test_lock_is_lost_with_its_key(clock: Clock, entry: Any) -> None:
-    """Below cluster version 3, any write can delete or overwrite that key."""
-    lease = lease_of(clock).__enter__()
-    lease._hold_lock(b"key", 5)
-    lease._backend._renew = lambda *_: []
-    renewer = leases.Renewer()
-    renewer.renewals.add(lease.id, lease)
-    for found, why in (
-        (SimpleNamespace(mod_revision=5), ""),
-        (entry, "its key was deleted or overwritten"),
-    ):
-        lease._backend._lock_entry = lambda *_, found=found: found
-        clock.advance(4)
-        renew(renewer)
-        assert lease.why == why
-
-
 def test_leases_are_renewed_together(clock: Clock) -> None:
     """A failed renewal is retried after a short delay."""
     renewals = lease_state.Renewals()

@@ -58,7 +58,7 @@ class Lease:
     def _set_timeout(self, timeout: float | None) -> None: ...
     def _end_block(self) -> None: ...
 
-    def _hold_lock(self, key: bytes, token: int) -> None:
+    def _hold_lock(self, key: bytes) -> None:
         self._lock_key = key
 
     def __exit__(self, *_: object) -> None:
