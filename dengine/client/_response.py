@@ -28,8 +28,6 @@ ERRORS = [row for row in OUTCOMES.values() if row.error is not None]
 BY_STATUS = {row.http: row for row in reversed(ERRORS) if row.http < 500} | {
     429: OUTCOMES["TOO_BUSY"]
 }
-# Nodes before 0.9 send no cause, so only this text identifies their health port.
-HEALTH = "/primary"
 NOT_FROM_NODE = "NOT_FROM_NODE"  # Error.outcome for a proxy's response; see Request.explain
 HTTP_PORT = "nothing was changed; use its HTTP port (http.port in its configuration)"
 
@@ -63,7 +61,7 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
     reason = "" if known is None else what_happened(known, detail)
     if cause == DEADLINE_CAUSE:  # in this client's words, by which it finds the cause again
         reason = DEADLINE_PASSED
-    if known is OUTCOMES["NO_CHECK"] or (code == "not_found" and HEALTH in detail):
+    if known is OUTCOMES["NO_CHECK"]:
         detail = f"{url} is the health port of a node: {HTTP_PORT}"
     elif known is OUTCOMES["TOO_MUCH_AT_ONCE"] and not detail.startswith(sentence(row.what)):
         reason = detail  # another limit, such as that of a key, which the row does not describe
