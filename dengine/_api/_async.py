@@ -147,7 +147,6 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
 
         Args:
             consistency: As in `get`, but the default is "linearizable" whatever the node's setting.
-                Over HTTP, nodes before 0.7 always read linearizably.
             timeout: As in `get`.
         """
         return await self._get_many(keys, consistency or "linearizable", timeout)

@@ -143,7 +143,6 @@ class Database(Sealed, DictOperations):
 
         Args:
             consistency: As in `get`, but the default is "linearizable" whatever the node's setting.
-                Over HTTP, nodes before 0.7 always read linearizably.
             timeout: As in `get`.
         """
         return self._get_many(keys, consistency or "linearizable", timeout)

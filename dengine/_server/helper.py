@@ -1,6 +1,6 @@
 """`python -m dengine._server.helper DIR` starts the helper of a shared store.
 
-This module must keep its name. A process of an earlier release runs that command when it restarts
+This module must keep its name. A process of the last release runs that command when it restarts
 its helper after the package was upgraded.
 """
 

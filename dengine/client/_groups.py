@@ -136,7 +136,7 @@ class GetGroups(Groups[bytes, bytes | None]):
         # Asking for the settings could move the client, which an eventual read must not do.
         if consistency != "eventual" and monotonic() >= self.settings_expire:
             return await self.refresh_settings(client)
-        default = self.settings.consistency  # None if the nodes are older than 0.7
+        default = self.settings.consistency  # None until a node has reported it
         if default is None or (consistency or default) != "linearizable":
             return ALONE
         if len(key) > self.settings.key_bytes:  # a get is refused, but a transaction is not

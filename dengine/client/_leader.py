@@ -113,7 +113,7 @@ class LeaderSearch:
     ) -> None:
         """Act on the responses that have arrived, and add the leaders among them to `leaders`."""
         for address, response in responses(probes):
-            with ignoring(*MALFORMED):  # also for a node before 0.6, which names no leader
+            with ignoring(*MALFORMED):
                 node: Role = json.loads(response.body)
                 if address is present:
                     if not node["is_leader"]:

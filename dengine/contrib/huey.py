@@ -449,8 +449,7 @@ class DengineStorage(Backend, BaseStorage):
     ) -> tuple[list[bytes], Move] | None:
         """Record a task's result once. For the last task, return all, and what ends the chord.
 
-        The keys are huey's own, which consumers of 0.3 use. The last task does not count itself, so
-        that none of them ends the chord too.
+        The keys are huey's own, as in the unfinished chords that 0.3 has stored.
         """
         name = f"chord:{id}".encode()
         prefix = self._data + name + b":"

@@ -7,7 +7,7 @@ from dengine.errors import ArgumentError
 
 cdef str LINEARIZABLE_NAME = intern("linearizable")
 cdef enum:
-    MAX_TIMEOUT_S = 999999      # a longer timeout is cut to this, the most that a 0.3 node accepts
+    MAX_TIMEOUT_S = 999999      # a longer timeout is cut to this, so that it fits in a request
 
 
 cdef int parse_policy(object name) except -1:

@@ -2,8 +2,7 @@
 #
 # Frame (little-endian): u32 length of the rest, u32 CRC-32C of everything after the CRC, u8 kind,
 # u8 flags, u16 zero, u64 term, then a body that depends on the kind:
-#    HELLO     handshake. `term` holds the highest cluster version that the sender supports
-#              (release 0.1 sends 0).
+#    HELLO     handshake. `term` holds the highest cluster version that the sender supports.
 #              u16 protocol, u64 cluster, u64 node, u64 incarnation, u64 to,
 #              u64 last index (0: empty log), u64 start, u64 nonce,
 #              u64 index of the latest configuration that includes the sender (0: none)
@@ -74,13 +73,13 @@ cdef enum FrameKind:            # 2 to 6, and 16, are raft's MessageKind
 cdef enum:
     LEASE_READ = 1              # flag of FRAME_READ
     DISK_FULL = 1               # flag of FRAME_REFUSED: no disk space (default: not the leader)
-    TABLE_FULL = 2              # the same: no room for new Idempotency-Keys; from release 0.6
+    TABLE_FULL = 2              # the same: no room for new Idempotency-Keys
     RECEIVING = 1               # flag of FRAME_PING
     PIPELINED = 1               # flag of FRAME_OFFER: the sender queues FETCH frames; from 0.9
     BULK = 1                    # flag of FRAME_HELLO
     OUTDATED = 1                # flag of FRAME_BYE: the recipient runs on a stale copy of its data
     REMOVED = 2                 # flag of FRAME_BYE: the recipient is no longer a member
-    KNOWN = 1                   # flag of FRAME_NAMED: the sender knows the recipient; from 0.8
+    KNOWN = 1                   # flag of FRAME_NAMED: the sender knows the recipient
 
 cdef packed struct FrameHeader:
     uint32_t length

@@ -44,8 +44,7 @@ GAUGES = {
     "recovering": "1 while this node may have lost entries that it acknowledged.",
     "disk_full": "1 while there is no disk space for the next log segment.",
     "diverged": "1 if this node's log has diverged from the leader's.",
-    "level": "Cluster version. Versions 1 to 4 need at least dengine 0.1 to 0.4, and version 5 "
-    "needs 0.6.",
+    "level": "Cluster version.",
 }
 
 # The `counters` of node/status: COUNTERS are totals since the process started, and CURRENT are
