@@ -10,7 +10,6 @@ from dengine._model.node_status import (
     MemberStatus,
     TlsStatus,
     UnreachedPeer,
-    VersionBlocker,
 )
 
 # What --watch adds. "-" stands for an unknown number.
@@ -33,7 +32,6 @@ class Status(Watched, total=False):
     commit: int
     applied: int
     level: int
-    level_kept_by: list[VersionBlocker]
     formed: bool
     ready: bool
     recovering: bool

@@ -217,10 +217,6 @@ def problems(node: Report) -> Iterator[str]:
             f"{name(node)} has not reached node {other['id']} at {other['address']} for "
             f"{other['for_s']:.0f} s: {other['why']}"
         )
-    for blocker in node.get("level_kept_by", ()):
-        why = blocker["why"]  # nodes send only this text
-        if "version" in why:  # a node that is down already shows in the table
-            yield f"the cluster version stays at {node['level']}: node {blocker['id']} {why}"
 
 
 def advice(nodes: list[Report]) -> Iterator[str]:

@@ -205,13 +205,6 @@ class Metrics(Collector):
 
 def members(status: NodeStatus) -> Iterator[Metric]:
     """Yield metrics about the other members, as seen from this node."""
-    yield labelled(
-        "level_kept",
-        "1 for each member that holds back the cluster version.",
-        {(str(member["id"]), member["why"]): 1 for member in status["level_kept_by"]},
-        "node",
-        "why",
-    )
     seen: dict[tuple[str, ...], float] = {(str(member["id"]),): 0 for member in status["unreached"]}
     seen |= {(str(node),): 1 for node in status["connected"]}
     yield labelled(
