@@ -11,6 +11,7 @@ from dengine.cli.admin import open_response, url_of
 from dengine.cli.arguments import SECONDS
 
 HEALTH = "http://127.0.0.1:10001"
+FIELDS = ("node_id", "snapshot", "revision", "up_to_date")
 
 
 @click.command()
@@ -45,7 +46,7 @@ def request_snapshot(health: str, timeout: float) -> dict[str, int]:
     try:
         with open_response(f"{url_of(health)}/admin/snapshot", timeout, "POST") as response:
             info: dict[str, int] = json.load(response)
-            return {**info, "node_id": int(info["node_id"])}
+            return {name: int(info[name]) for name in FIELDS}
     except errors.OutcomeUnknownError as error:
         raise errors.UnavailableError(
             f"{error.args[0].partition(';')[0]}; the node may still be writing its snapshot; "
