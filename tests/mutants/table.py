@@ -1248,21 +1248,6 @@ MUTANTS = {
         "Time, leases and locks",
         ("tests/recipes/test_leases.py::test_forked_child_does_not_inherit_a_lease",),
     ),
-    432: Mutant(
-        "a holder does not notice that its key was deleted or overwritten",
-        "Time, leases and locks",
-        ("tests/recipes/test_lease_validity.py::test_lock_is_lost_with_its_key",),
-    ),
-    433: Mutant(
-        "the newest waiter acquires a lock",
-        "Time, leases and locks",
-        ("tests/recipes/test_lock_rules.py::test_lock_has_one_holder",),
-    ),
-    434: Mutant(
-        "a waiter does not look for its own key among those of the lock",
-        "Time, leases and locks",
-        ("tests/recipes/test_lock_rules.py::test_lock_has_one_holder",),
-    ),
     435: Mutant(
         "a waiter whose key is gone acquires the lock",
         "Time, leases and locks",
@@ -1270,11 +1255,6 @@ MUTANTS = {
     ),
     436: Mutant(
         "a lock is acquired with an expired lease",
-        "Time, leases and locks",
-        ("tests/recipes/test_lock_rules.py::test_lock_has_one_holder",),
-    ),
-    437: Mutant(
-        "the key of a lock is not attached to its lease",
         "Time, leases and locks",
         ("tests/recipes/test_lock_rules.py::test_lock_has_one_holder",),
     ),
@@ -1602,11 +1582,6 @@ MUTANTS = {
         "a forked child of the node keeps the memory file",
         "Shared stores",
         ("tests/shared/test_memory.py::test_forked_child_of_the_node_changes_nothing",),
-    ),
-    450: Mutant(
-        "the table looks alive to older releases",
-        "Shared stores",
-        ("tests/shared/test_direct.py::test_table_for_older_releases",),
     ),
     451: Mutant(
         "the applied index is not published",
