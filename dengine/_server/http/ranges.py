@@ -33,7 +33,7 @@ from dengine.errors import Error, OverloadedError, RequestError, UnavailableErro
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Consistency
 
-LARGE = 1 << 20  # bytes: the largest value of version 0.2
+LARGE = 1 << 20  # bytes
 LINES = "application/x-ndjson"
 PIECE = 64 << 10  # bytes of lines generated at once
 PIN_S = 60.0  # between checks whether a stream holds memory that writes need
