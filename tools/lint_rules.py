@@ -299,7 +299,6 @@ REAL_TIME = (
     "shared/readers",
     "threads/switches",
     "threads/programs",
-    "released/uses",
 )
 MAY_SLEEP = {
     "write_and_check": "paces its load",

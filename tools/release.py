@@ -144,7 +144,8 @@ def main() -> None:
     if faults:
         sys.exit("\n  ".join(["cannot release:", *faults]))
     if step == "image" and not image_skip_reason(ROOT):
-        sys.exit(subprocess.call(["make", "image", f"PACKAGE={wheel_for_image(ROOT)}"], cwd=ROOT))
+        command = ["make", "guest", "ONLY=docker", f"PACKAGE={wheel_for_image(ROOT)}"]
+        sys.exit(subprocess.call(command, cwd=ROOT))
     if step == "seal":
         commit = git(ROOT, "rev-parse", "--short", "HEAD")[0]
         print(f"{seal(ROOT)}dist/ has {version_of(ROOT)}, commit {commit}; nothing was published")

@@ -35,8 +35,8 @@ class Offsets(NamedTuple):
     """How many ms the system's clocks are ahead of the replicated one."""
 
     wall_ms: int
-    boot: bytes  # the boot in which `boot_ms` is valid; empty if it is unknown
-    boot_ms: int
+    boot: bytes = b""  # the boot in which `boot_ms` is valid
+    boot_ms: int = 0
 
 
 class Downtime:

@@ -81,7 +81,10 @@ def test_admitted_node_is_not_told_to_start_over(own: dict[str, Any], connected:
 def test_sizes_that_a_node_does_not_report_are_left_out() -> None:
     node = {"url": "a", "health": "ready", "term": 1}
     sizes = {"data_bytes": 2 << 30, "memory_bytes": 2600 << 20, "memory_limit_bytes": 8 << 30}
-    nodes = [node | {"node": 1, "keys": 1800} | sizes, node | {"node": 2, "keys": 5, "data_bytes": 1 << 20}]
+    nodes = [
+        node | {"node": 1, "keys": 1800} | sizes,
+        node | {"node": 2, "keys": 5, "data_bytes": 1 << 20},
+    ]
     console = Console(width=80, record=True, file=io.StringIO())
     console.print(table([*nodes, node | {"node": 3}], COLUMNS))
     words = " ".join(console.export_text().split())

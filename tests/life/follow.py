@@ -22,7 +22,7 @@ import numpy as np
 
 from dengine import Client, errors
 from tests.chaos.changes import Changes, WatchLog
-from tests.support.cluster import Cluster, eventually, request
+from tests.support.cluster import Cluster, eventually
 from tests.support.results import print_result
 
 PREFIX = b"followed/"
@@ -72,12 +72,6 @@ class Campaign:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         first = cluster.wait_leader()  # the watch starts there, so the first kill hits it
-        health = cluster.nodes[first].health
-        eventually(
-            "all nodes are connected, which batches require",
-            lambda: request(health, "POST", "/admin/upgrade").status == 200,
-            WITHIN_S,
-        )
         self.urls = [
             f"http://127.0.0.1:{cluster.nodes[i].http}"
             for i in sorted(cluster.nodes, key=lambda i: i != first)

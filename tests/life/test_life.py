@@ -15,7 +15,7 @@ from tests.life import closing, follow, handover, locks, memory, once, outcomes,
 from tests.life.bursts import campaign as bursts
 from tests.life.bursts import table as burst_table
 from tests.life.steady import campaign as steady
-from tests.support.cluster import ROOT, Cluster, eventually, request
+from tests.support.cluster import ROOT, Cluster, eventually
 
 pytestmark = pytest.mark.long
 
@@ -89,11 +89,6 @@ def test_users_of_leases_locks_and_watches(tmp_path: Path) -> None:
     spec, used = tmp_path / "spec", tmp_path / "used"
     with Cluster(tmp_path / "nodes") as cluster:
         leader = cluster.wait_leader()
-        eventually(
-            "all nodes are connected",
-            lambda: request(cluster.nodes[leader].health, "POST", "/admin/upgrade").status == 200,
-            15,
-        )
         spec.write_text(
             json.dumps(
                 {

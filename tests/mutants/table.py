@@ -1161,7 +1161,7 @@ MUTANTS = {
     412: Mutant(
         "touch ignores its TTL",
         "Time, leases and locks",
-        ("tests/values/test_touch.py::test_touch_raises_the_cluster_version_and_is_replayed",),
+        ("tests/values/test_touch.py::test_touch_is_replayed",),
     ),
     413: Mutant(
         "touch can detach a lock's key from its lease",
@@ -1586,7 +1586,7 @@ MUTANTS = {
     451: Mutant(
         "the applied index is not published",
         "Shared stores",
-        ("tests/shared/test_direct.py::test_table_for_older_releases",),
+        ("tests/shared/test_direct.py::test_table_has_its_progress_where_the_last_release_reads_it",),
     ),
     452: Mutant(
         "the memory of a stopped node is read",

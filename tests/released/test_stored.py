@@ -13,8 +13,8 @@ import pytest
 import dengine
 from tests.released.clusters import CLUSTERS
 from tests.released.make import ALONE, CONTENT, PROGRAMS, fill, run_program, unpacked
-from tests.released.test_released import agree, check_contents, summary_of
-from tests.released.versions import LEVELS, PREVIOUS, THIS, Mixed, output, since
+from tests.released.test_released import agree, summary_of
+from tests.released.versions import LEVELS, PREVIOUS, THIS, output, since
 
 DIRECTORIES = PROGRAMS | {"risen": PROGRAMS["locks"]}
 # Results that later releases compute once more, as the changelog says.
@@ -67,20 +67,6 @@ def test_directory_with_an_oversized_entry_opens(tmp_path: Path) -> None:
             assert (store["kept"], store["a"]) == (b"before", b"x" * 600_000)
             store["later"] = "v"
     output(THIS, "-m", "dengine", "check", directory)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("release", LEVELS)
-def test_cluster_starts_from_released_directories(release: str, tmp_path: Path) -> None:
-    kept = unpacked(release, tmp_path / "kept", "n1", "n2", "n3")
-    results = json.loads((kept / "content.json").read_text())["cluster"]["results"]
-    cluster = Mixed(tmp_path)
-    for i, node in cluster.nodes.items():
-        (kept / f"n{i}").rename(node.data)
-    with cluster:
-        for node in (1, 2, 3):
-            check_contents(cluster, node, results)
-        assert cluster.put(1, "new", "v").status == 200
 
 
 # ------------------------------------------------------------------------- features-RELEASE.tar.xz

@@ -129,6 +129,8 @@ class Play:
             options["snapshot_entries"] = int(given.pop("snapshot"))
             options["snapshot_keep_bytes"] = 0
         self.stage = Stage(int(given.pop("nodes", "3")), strategy, **options)
+        for node in self.stage.nodes:  # without switch entries, the logs are those of the papers
+            node.old = True
         if given:
             raise Failure(f"no such option: {' '.join(given)}")
 

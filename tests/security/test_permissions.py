@@ -204,16 +204,17 @@ def test_update_does_not_revive_a_revoked_secret(
     async def main() -> None:
         async with Engine.open(tmp_path, loop="current") as engine:
 
-            async def replace_concurrently(*_: object) -> None:
+            async def replace_concurrently(*arguments):
                 """Replace the token between the update's read and its write."""
                 monkeypatch.undo()
                 await asyncio.gather(
                     tokens.replace(engine, b"web", b""),
                     tokens.create(engine, b"web", new_record(["write"], [b"b"], new).encode()),
                 )
+                return await tokens.swap(*arguments)
 
             await tokens.create(engine, b"web", new_record(["write"], [b"a"], old).encode())
-            monkeypatch.setattr(Tokens, "prepare", replace_concurrently)
+            monkeypatch.setattr(tokens, "swap", replace_concurrently)
             response = await Tokens(engine).change(
                 Request("POST", "/admin/tokens/web", "", {}, b'{"rights": ["read"]}')
             )

@@ -132,7 +132,7 @@ class Contender:
     def _acquire(self) -> Wait:
         """Acquire the lock."""
         token, is_first = yield from self._join()
-        if not token:  # as in release 0.5
+        if not token:  # as with POST /locks, whose caller brings a lease
             yield from self._grant()
             token = yield from self._enqueue(self.lock.name.key(self.lease))
         elif is_first and self._lease_is_valid():

@@ -64,7 +64,7 @@ def report(Driver driver not None) -> dict:
         "formed": core.raft.config_index != 0,
         "diverged": core.raft.diverged,
         "level": core.state.cluster_version,
-        "level_kept_by": [],                    # the commands of 0.9 require the field
+        "level_kept_by": [],                    # a documented field, which nothing fills now
         "lease_ms": (until - now) // 1000 if core.raft.role == LEADER and until > now else 0,
         "starts": starts(core),
         "incarnations": {core.members.id[i]: f"{core.members.incarnation[i]:016x}"

@@ -53,13 +53,7 @@ class Deployment:
         return [other for other in self.nodes.values() if other is not node]
 
     def is_formed(self) -> bool:
-        """Return whether all nodes are ready, and connected as leases require."""
-        leader = self.leader()
-        return (
-            leader is not None
-            and all(check(n, "/ready") == 200 for n in self.nodes.values())
-            and ask((leader.host, leader.health), "POST", "/admin/upgrade")[0] == 200
-        )
+        return bool(self.leader()) and all(check(n, "/ready") == 200 for n in self.nodes.values())
 
     def address_of(self, shipped: re.Match[str]) -> str:
         node = self.nodes[int(shipped[3])]
