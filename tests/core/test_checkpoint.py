@@ -53,6 +53,18 @@ def follower(c):
     return next(i for i in range(len(c.nodes)) if i != c.leader())
 
 
+def miss_large_values(c, count):
+    """Kill a follower, and write a snapshot with values of 600 kB. Return it and the leader."""
+    node, leader = follower(c), c.leader()
+    c.kill(node)
+    for i in range(count):
+        put = c.put(leader, b"large%d" % i, random.Random(i).randbytes(600_000))
+        assert c.run_until(lambda put=put: put.status == 0, 10 * SECOND)
+    write(c, 60, node=leader)
+    c.run_for(SECOND)
+    return node, leader
+
+
 def lagging_follower(c):
     """Kill a follower and write until the entries it needs are compacted. Return its index."""
     node = follower(c)
@@ -335,13 +347,7 @@ def test_snapshot_transfer_resumes_after_a_restart(make, who):
 def test_transfer_completes_although_new_snapshots_outpace_it(make):
     """Otherwise a slow link would never deliver one. The log after the snapshot is retained."""
     c = make()
-    node, leader = follower(c), c.leader()
-    c.kill(node)
-    for i in range(6):
-        put = c.put(leader, b"large%d" % i, random.Random(i).randbytes(600_000))
-        assert c.run_until(lambda put=put: put.status == 0, 10 * SECOND)
-    write(c, 60, node=leader)
-    c.run_for(SECOND)
+    node, leader = miss_large_values(c, 6)
     c.boot(node)
     assert c.run_until(lambda: received(c, node), 10 * SECOND)
     before, freed = c.nodes[leader].driver.core.checkpoint.taken, c.nodes[leader].disk.freed
@@ -362,13 +368,7 @@ def test_transfer_completes_although_new_snapshots_outpace_it(make):
 
 def test_transfer_restarts_if_the_new_leader_has_a_different_snapshot(make):
     c = make()
-    node, leader = follower(c), c.leader()
-    c.kill(node)
-    for i in range(3):
-        put = c.put(leader, b"large%d" % i, random.Random(i).randbytes(600_000))
-        assert c.run_until(lambda put=put: put.status == 0, 10 * SECOND)
-    write(c, 60, node=leader)
-    c.run_for(SECOND)
+    node, leader = miss_large_values(c, 3)
     c.boot(node)
     sizes = [0]
     c.spy = lambda _, __, data: sizes.append(len(data))

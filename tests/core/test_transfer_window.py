@@ -1,13 +1,11 @@
 """A follower keeps several snapshot pieces requested, and still writes them in order."""
 
 import errno
-import random
 import struct
 
 import pytest
 
-from tests.core.clusters import write
-from tests.core.test_checkpoint import MS, SECOND, SNAPSHOTS, converge, follower, received
+from tests.core.test_checkpoint import MS, SECOND, SNAPSHOTS, converge, miss_large_values, received
 from tests.sim import views
 
 FETCH, PIECE = 14, 15
@@ -19,13 +17,7 @@ class Lagging:
 
     def __init__(self, make):
         c = self.c = make(3, segment_bytes=16 << 10, snapshot_entries=30, snapshot_keep_bytes=0)
-        self.node, leader = follower(c), c.leader()
-        c.kill(self.node)
-        for i in range(6):
-            put = c.put(leader, b"large%d" % i, random.Random(i).randbytes(600_000))
-            assert c.run_until(lambda put=put: put.status == 0, 10 * SECOND)
-        write(c, 60, node=leader)
-        c.run_for(SECOND)
+        self.node, leader = miss_large_values(c, 6)
         self.name = c.snapshots(leader)[-1]
         self.file = c.nodes[leader].disk.read(f"{SNAPSHOTS}/{self.name}")
         self.offsets = {FETCH: [], PIECE: []}

@@ -7,24 +7,15 @@ from concurrent.futures import ThreadPoolExecutor
 import dengine
 from tests.support.cluster import eventually
 from tests.support.engines import run
+from tests.threads.tally import Tally
 
 COMMANDS = 30
-
-
-class Counter(dengine.Machine):
-    def __init__(self):
-        self.total = 0
-
-    @dengine.command
-    def add(self) -> int:
-        self.total += 1
-        return self.total
 
 
 def test_commands_that_commit_while_callers_are_woken(tmp_path):
     async def main():
         async with dengine.Engine.open(
-            tmp_path / "data", loop="own", machines={"counter": Counter()}
+            tmp_path / "data", loop="own", machines={"counter": Tally()}
         ) as engine:
             counter = engine.machine("counter")
 

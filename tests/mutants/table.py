@@ -1586,7 +1586,9 @@ MUTANTS = {
     451: Mutant(
         "the applied index is not published",
         "Shared stores",
-        ("tests/shared/test_direct.py::test_table_has_its_progress_where_the_last_release_reads_it",),
+        (
+            "tests/shared/test_direct.py::test_table_has_its_progress_where_the_last_release_reads_it",
+        ),
     ),
     452: Mutant(
         "the memory of a stopped node is read",

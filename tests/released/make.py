@@ -109,7 +109,6 @@ def write_data(where: Path) -> None:
     for node in cluster.nodes.values():
         node.data.rename(where / f"n{node.id}")
     (where / "content.json").write_text(json.dumps(content, indent=1))
-    output(OLD, CONTENT.with_stem("level3"), "fill", where / f"level{versions.LEVELS[PREVIOUS]}")
 
 
 def write_features(where: Path) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 import dengine
 from tests.released.clusters import CLUSTERS
-from tests.released.make import ALONE, CONTENT, PROGRAMS, fill, run_program, unpacked
+from tests.released.make import ALONE, PROGRAMS, fill, run_program, unpacked
 from tests.released.test_released import agree, summary_of
 from tests.released.versions import LEVELS, PREVIOUS, THIS, output, since
 
@@ -49,13 +49,31 @@ def test_directory_with_the_features_of_cluster_version_2_opens(tmp_path: Path) 
         }
 
 
-@pytest.mark.parametrize("release", since("0.3"))
-def test_directory_with_the_features_of_cluster_version_3_opens(
-    tmp_path: Path, release: str
-) -> None:
+class Total(dengine.Machine):
+    sum = 0
+
+    @dengine.command
+    def add_inverse(self, n: int) -> None:
+        self.sum += 100
+        self.sum += 60 // n  # a failure is recorded, and undoes the line above
+
+    def save(self) -> bytes:
+        return b"%d" % self.sum
+
+    def load(self, data: bytes) -> None:
+        self.sum = int(data)
+
+
+@pytest.mark.parametrize("release", ["0.3", "0.4", "0.5", "0.6", "0.7", "0.8", "0.9"])
+def test_directory_with_the_features_of_cluster_version_3_opens(tmp_path, release):
     name = f"level{LEVELS[release]}"
     stop_clocks(unpacked(release, tmp_path, name))
-    output(THIS, CONTENT.with_stem("level3"), "check", tmp_path / name)
+    with dengine.open(tmp_path / name, machines={"total": (total := Total())}) as store:
+        assert (store["shared"], total.sum) == (b"v", 500)
+        for prefix in ("snapshot", "log"):
+            assert store[f"{prefix}/large"] == bytes(2 << 20)
+            assert 0 < store.item(f"{prefix}/touched").remaining <= 86_400
+            assert dengine.Cache(store).get(prefix) == {"list": [1, "two"]}
 
 
 @pytest.mark.long

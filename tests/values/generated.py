@@ -1,17 +1,14 @@
 """Generates types with a value each, stores them, and checks what is read.
 
-    python tests/values/generated.py COUNT [--from SEED]     checks that no loss is silent
-    python tests/values/generated.py COUNT --write DIRECTORY prints what happens to each value
-    python tests/values/generated.py COUNT --read DIRECTORY  prints which are read as written
+    python tests/values/generated.py COUNT [--from SEED]
 
-It uses the dengine on PYTHONPATH, which may be the previous release. A case is a module, which is
-printed if it fails. Each type brings its own comparison, with the conversions that docs/values.md
-allows for it, so nothing here depends on how dengine compares values.
+A case is a module, which is printed if it fails. Each type brings its own comparison, with the
+conversions that docs/values.md allows for it, so nothing here depends on how dengine compares
+values.
 """
 
 import argparse
 import contextlib
-import json
 import logging
 import sys
 import tempfile
@@ -612,45 +609,15 @@ def check(seeds: range, store: Any) -> tuple[Counter[str], list[str]]:
     return counts, faults
 
 
-def write(seed: int, store: Any) -> list[str]:
-    case = Case(seed)
-    return [*outcome(case, store), case.way]
-
-
-def read(seed: int, store: Any) -> bool | None:
-    """Return whether a stored value is read as it was written, or None for a machine's."""
-    if (case := Case(seed)).way in MACHINE_WAYS:
-        return None
-    case.advance_clock()
-    try:
-        found = (
-            case.memoized(store, NotImplemented)()
-            if case.way == "memoize"
-            else case.view(store)["k"]
-        )
-    except (dengine.errors.Error, KeyError, TypeError, RuntimeError):
-        return False
-    return found is not NotImplemented and case.is_right(found)
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("count", type=int)
     parser.add_argument("--from", dest="first", type=int, default=0)
-    parser.add_argument("--write", metavar="DIRECTORY")
-    parser.add_argument("--read", metavar="DIRECTORY")
     given = parser.parse_args()
-    seeds, directory = range(given.first, given.first + given.count), given.write or given.read
     warnings.simplefilter("ignore")
     logging.getLogger("dengine").addHandler(logging.NullHandler())
-    with (
-        tempfile.TemporaryDirectory() as temporary,
-        dengine.open(directory or temporary, strategy="MemFirst") as store,
-    ):
-        if directory:
-            print(json.dumps([(write if given.write else read)(seed, store) for seed in seeds]))
-            return
-        counts, faults = check(seeds, store)
+    with tempfile.TemporaryDirectory() as where, dengine.open(where, strategy="MemFirst") as store:
+        counts, faults = check(range(given.first, given.first + given.count), store)
     print(*sorted(faults, key=len)[:20], dict(counts), sep="\n")
     sys.exit(bool(faults))
 

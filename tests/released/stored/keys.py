@@ -14,6 +14,9 @@ def write(directory, release):
         del store["deleted"]
         if release >= (0, 2):
             store.put("ttl", "v", ttl=DAY_S)
+        if release >= (0, 10):  # for earlier releases, data-RELEASE.tar.xz has these
+            store["large"] = bytes(2 << 20)
+            store.touch("ttl", DAY_S)
     return read(directory, release)
 
 
