@@ -320,7 +320,6 @@ MAY_SLEEP = {
     "test_lease_that_is_granted_too_late_is_lost": "outlasts a TTL",
     "test_short_ttl_survives_downtime_that_is_not_counted": "outlasts a TTL",
     "test_leases_over_http": "outlasts a TTL",
-    "test_nothing_ends_early_or_late": "outlasts a TTL",
     "test_response_that_arrived_while_the_loop_was_blocked_is_used": "outlasts a timeout",
     "run_and_kill": "varies the moment of a crash",
 }

@@ -5,7 +5,6 @@ keeps a journal of what was done to its process, which is used to evaluate the r
 """
 
 import os
-import shutil
 import signal
 import struct
 import subprocess
@@ -17,9 +16,10 @@ from pathlib import Path
 from random import Random
 
 from tests.chaos.disk import Disk, freeze, stopped
-from tests.chaos.net import Network, sh
+from tests.chaos.net import Network
 from tests.chaos.plan import Plan
 from tests.support.cluster import ROOT, free_ports, shipped_with
+from tests.support.preload import COMPILER, build_library
 
 HTTP, HEALTH, RAFT = 8081, 10001, 9081  # in every namespace
 BOOT_ID = "/proc/sys/kernel/random/boot_id"
@@ -224,7 +224,8 @@ class Node:
 def build(plan: Plan, root: Path, network: Network | None) -> dict[int, Node]:
     """Create the nodes of a plan and their disks under `root`, without starting them."""
     rng = Random(f"nodes {plan.seed}")
-    library = wall_library(root) if network else None
+    source = Path(__file__).with_name("wall.c")  # shifts a node's wall clock
+    library = build_library(source, root) if network and COMPILER else None
     ports = free_ports(3 * plan.nodes) if network is None else []
     nodes: dict[int, Node] = {}
     for i in range(1, plan.nodes + 1):
@@ -264,21 +265,3 @@ def build(plan: Plan, root: Path, network: Network | None) -> dict[int, Node]:
         ]
         node.joining = shipped_with(own | plan.settings)
     return nodes
-
-
-def wall_library(root: Path) -> Path | None:
-    """Build the library that shifts a node's wall clock. Return None without a compiler."""
-    compiler = shutil.which("cc") or shutil.which("gcc")
-    if compiler is None:
-        return None
-    target = root / "wall.so"
-    sh(
-        compiler,
-        "-shared",
-        "-fPIC",
-        "-O1",
-        "-o",
-        str(target),
-        str(Path(__file__).with_name("wall.c")),
-    )
-    return target

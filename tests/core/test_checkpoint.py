@@ -312,13 +312,8 @@ def test_log_that_conflicts_with_the_snapshot_is_discarded(make):
 @pytest.mark.parametrize("who", ["follower", "leader"])
 def test_snapshot_transfer_resumes_after_a_restart(make, who):
     c = make()
-    leader, (node, third) = c.leader(), [i for i in range(3) if i != c.leader()]
-    c.kill(node)
-    for i in range(3):
-        put = c.put(leader, b"large%d" % i, random.Random(i).randbytes(600_000))
-        assert c.run_until(lambda put=put: put.status == 0, 10 * SECOND)
-    write(c, 60, node=leader)
-    c.run_for(SECOND)
+    node, leader = miss_large_values(c, 3)
+    [third] = {0, 1, 2} - {node, leader}
     assert c.first(leader) > 10
     c.kill(third)  # so that no other node can become leader
     c.boot(node)

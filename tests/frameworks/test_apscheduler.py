@@ -13,6 +13,7 @@ from apscheduler.schedulers.background import BackgroundScheduler
 from apscheduler.schedulers.base import STATE_PAUSED, BaseScheduler
 
 from dengine.contrib.apscheduler import DengineJobStore
+from tests.frameworks.upstream import pip
 from tests.support.cluster import ROOT, eventually
 from tests.support.processes import in_fork
 from tests.support.volumes import needs_mounts, run_on_volume
@@ -173,20 +174,7 @@ print(eventually("it is recorded", is_recorded, 60))""",
 @pytest.mark.network
 def test_the_lowest_allowed_version(tmp_path):
     assert '"apscheduler>=3.11,<4"' in (ROOT / "pyproject.toml").read_text()
-    subprocess.run(
-        [
-            sys.executable,
-            "-m",
-            "pip",
-            "install",
-            "--quiet",
-            "--no-deps",
-            "--target",
-            tmp_path,
-            "apscheduler==3.11.0",
-        ],
-        check=True,
-    )
+    pip("install", "--target", tmp_path, "apscheduler==3.11.0")
     subprocess.run(
         [
             sys.executable,

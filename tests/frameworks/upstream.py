@@ -46,6 +46,12 @@ PUNCTUAL = (
 )
 
 
+def pip(command: str, *arguments: str | Path) -> None:
+    """Fetch packages without their dependencies."""
+    words = [sys.executable, "-m", "pip", command, "--quiet", "--no-deps", *arguments]
+    subprocess.run(words, check=True, timeout=TIMEOUT_S)
+
+
 @contextmanager
 def url_of(setup: str, directory: Path) -> Iterator[str]:
     """Yield the URL of an empty shared store or of three new nodes."""
@@ -69,23 +75,8 @@ def source(package: str) -> Path:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not found.exists():
             with tempfile.TemporaryDirectory(dir=SOURCES) as scratch:
-                subprocess.run(
-                    [
-                        sys.executable,
-                        "-m",
-                        "pip",
-                        "download",
-                        "--quiet",
-                        "--no-deps",
-                        "--no-binary",
-                        package,
-                        "--dest",
-                        scratch,
-                        f"{package}=={version(package)}",
-                    ],
-                    check=True,
-                    timeout=TIMEOUT_S,
-                )
+                pinned = f"{package}=={version(package)}"
+                pip("download", "--no-binary", package, "--dest", scratch, pinned)
                 with tarfile.open(next(Path(scratch).glob("*.tar.gz"))) as archive:
                     for member in archive:
                         parts = member.name.split("/")[1:]  # the first one's spelling varies
@@ -172,22 +163,7 @@ def use_lowest_versions() -> None:
         for requirement in project["optional-dependencies"][package]
     ]
     shutil.rmtree(LOWEST, ignore_errors=True)
-    subprocess.run(
-        [
-            sys.executable,
-            "-m",
-            "pip",
-            "install",
-            "--quiet",
-            "--no-deps",
-            "--no-compile",
-            "--target",
-            LOWEST,
-            *pins,
-        ],
-        check=True,
-        timeout=TIMEOUT_S,
-    )
+    pip("install", "--no-compile", "--target", LOWEST, *pins)
     sys.path.insert(0, str(LOWEST))
 
 

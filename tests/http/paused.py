@@ -12,7 +12,6 @@ import json
 import os
 import signal
 import struct
-import subprocess
 import sys
 import time
 from http.client import HTTPConnection
@@ -21,6 +20,7 @@ from pathlib import Path
 from tests.chaos.net import HOST, Network
 from tests.http.cut import HTTP, node, running, send
 from tests.support.cluster import START_S, eventually
+from tests.support.preload import build_library
 
 RETENTION_MS = 40_000  # idle connections stay open for 11 s
 DELAY_S = 5.0
@@ -74,9 +74,8 @@ def run_scenario(network: Network, pid: int, paused_ns: Path) -> dict[str, tuple
 
 
 def main(root: Path) -> None:
-    library, paused_ns = root / "stopped_clock.so", root / "paused_ns"
-    source = Path(__file__).with_name("stopped_clock.c")
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True)
+    library = build_library(Path(__file__).with_name("stopped_clock.c"), root)
+    paused_ns = root / "paused_ns"
     paused_ns.write_bytes(bytes(8))
     with contextlib.ExitStack() as stack:
         network = stack.enter_context(contextlib.closing(Network(1, 3)))

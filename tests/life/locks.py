@@ -13,7 +13,6 @@ from __future__ import annotations
 import argparse
 import os
 import random
-import shutil
 import signal
 import subprocess
 import sys
@@ -29,6 +28,7 @@ import numpy as np
 from dengine import Client, errors
 from tests.chaos.changes import decreasing_tokens, overlaps
 from tests.support.cluster import ROOT, Cluster, eventually
+from tests.support.preload import COMPILER, build_library
 from tests.support.results import print_result
 
 CONTENDERS = 6
@@ -167,7 +167,7 @@ def written(client: Client) -> list[int]:
 
 def campaign(root: Path, times: int, seed: int, contenders: int = CONTENDERS) -> dict[str, Any]:
     rng = random.Random(f"nodes {seed}")
-    library = build_drift_library(root)
+    library = build_library(Path(__file__).with_name("drift.c"), root) if COMPILER else None
     before = dict(os.environ)
     if library:
         os.environ["LD_PRELOAD"] = str(library)
@@ -219,28 +219,6 @@ def campaign(root: Path, times: int, seed: int, contenders: int = CONTENDERS) ->
         "seconds": round(time.monotonic() - begun),
         "violations": overlaps(notes) + decreasing_tokens(tokens),
     }
-
-
-def build_drift_library(root: Path) -> Path | None:
-    """Build the library that changes the clock rate. Return None without a compiler."""
-    compiler = shutil.which("cc") or shutil.which("gcc")
-    if compiler is None:
-        return None
-    target = root / "drift.so"
-    subprocess.run(
-        [
-            compiler,
-            "-shared",
-            "-fPIC",
-            "-O1",
-            "-o",
-            str(target),
-            str(Path(__file__).with_name("drift.c")),
-            "-ldl",
-        ],
-        check=True,
-    )
-    return target
 
 
 def main() -> int:

@@ -161,7 +161,7 @@ def test_rollout_that_forgot_the_upgrade_command(tmp_path):
         cluster.terminate(new.id)
         del cluster.trees[new.id]
         new.process = cluster.spawn(new.id)
-        advice = "run `dengine upgrade` against the leader"
+        advice = "`dengine upgrade` against the leader"
         eventually("it says what to do", lambda: advice in new.log.read_text(), 15)
         assert (cluster.check(new.id, "/ready"), cluster.put(new.id, "k", "v").status) == (503, 503)
         assert advice in cli("upgrade", "--health", f"127.0.0.1:{new.health}", status=3).output

@@ -11,15 +11,15 @@ to dirty pages after such errors.
 
 import asyncio
 import json
-import shutil
 import struct
 import subprocess
 from enum import IntEnum
 from pathlib import Path
 
 from tests.chaos.http import Connection
-from tests.chaos.net import Network, sh
+from tests.chaos.net import Network
 from tests.chaos.nodes import Node
+from tests.support.preload import build_library
 from tests.torture.cuts import LOSS_WARNING
 from tests.torture.run import RECOVER_S, DeadlineError, Run
 
@@ -45,20 +45,7 @@ class Mode(IntEnum):
 
 
 def library(root: Path) -> Path:
-    compiler = shutil.which("cc") or shutil.which("gcc")
-    if compiler is None:
-        raise OSError("no C compiler")
-    target = root / "disk.so"
-    sh(
-        compiler,
-        "-shared",
-        "-fPIC",
-        "-O1",
-        "-o",
-        str(target),
-        str(Path(__file__).with_name("disk.c")),
-    )
-    return target
+    return build_library(Path(__file__).with_name("disk.c"), root)
 
 
 class Disks(Run):
