@@ -96,7 +96,8 @@ class Plan:
     batch_percent: int = 0  # of the writes
     txn_percent: int = 0  # of the writes that are not batches
     spare: int = 0  # nodes that may join
-    old: bool = False  # the nodes start as 0.9 at cluster version 1, and restart as either release
+    old: bool = False  # the nodes start as 0.9, at cluster version 1
+    upgrades: bool = True  # they then restart as either release, and finally as this one
     watchers: int = 0
     locks: int = 0
     orders: int = 0  # clients that send state machine commands

@@ -190,7 +190,7 @@ class Run:
                 self._boot_in(node, RETRY_MS)
                 return
             self.without_meta = -1
-        if self.plan.old and not self.healed:  # upgrade or downgrade at random
+        if self.plan.old and self.plan.upgrades and not self.healed:
             c.nodes[node].old = c.pick(3) == 0
         try:
             c.boot(node)
@@ -468,7 +468,7 @@ class Run:
             c.resume(c.nodes[node])
             c.repair(node)
             c.free(node)
-            if c.nodes[node].old:  # upgrade the remaining nodes
+            if c.nodes[node].old and self.plan.upgrades:
                 if self._alive(node):
                     c.stop(node)
                 c.nodes[node].old = False
