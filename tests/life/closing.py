@@ -170,8 +170,7 @@ def main() -> int:
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-closing-") as root:
         result = campaign(Path(root), a.writers, a.revoked)
-    print_result(result)
-    return 1 if result["violations"] else 0
+    return print_result(result)
 
 
 if __name__ == "__main__":

@@ -157,8 +157,7 @@ def main() -> int:
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-follow-") as root:
         result = campaign(Path(root), a.kills)
-    print_result(result)
-    return 1 if result["violations"] else 0
+    return print_result(result)
 
 
 if __name__ == "__main__":

@@ -123,8 +123,7 @@ def main() -> int:
     obey_signals()
     with scratch("dengine-isolate-") as root:
         result = asyncio.run(campaign(root, a.times))
-    print_result(result)
-    return 1 if result["violations"] else 0
+    return print_result(result)
 
 
 if __name__ == "__main__":

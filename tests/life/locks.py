@@ -230,8 +230,7 @@ def main() -> int:
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-locks-") as root:
         result = campaign(Path(root), a.times, a.seed)
-    print_result(result)
-    return 1 if result["violations"] else 0
+    return print_result(result)
 
 
 if __name__ == "__main__":

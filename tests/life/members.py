@@ -122,8 +122,7 @@ def main() -> int:
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-members-") as root:
         result = asyncio.run(campaign(Path(root), a.strategy, a.pause))
-    print_result(result)
-    return 1 if result["violations"] else 0
+    return print_result(result)
 
 
 if __name__ == "__main__":

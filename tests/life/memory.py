@@ -309,8 +309,7 @@ def main() -> int:
         found = campaign(root, options.limit_mib << 20, [*map(int, options.sizes.split(","))])
     finally:
         shutil.rmtree(root)
-    print_result({"what": "nodes at their memory limit", **found})
-    return 1 if found["violations"] else 0
+    return print_result({"what": "nodes at their memory limit", **found})
 
 
 if __name__ == "__main__":

@@ -119,8 +119,7 @@ def main() -> int:
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-once-") as root:
         result = asyncio.run(campaign(Path(root), a.strategy, a.writes, a.kills, a.nginx))
-    print_result(result)
-    return 1 if result["violations"] else 0
+    return print_result(result)
 
 
 if __name__ == "__main__":

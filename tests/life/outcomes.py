@@ -183,8 +183,7 @@ def main() -> int:
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-outcomes-") as root:
         found = campaign(Path(root), options.faults, options.seed)
-    print_result({"what": "outcomes of state machine commands", **found})
-    return 1 if found["violations"] else 0
+    return print_result({"what": "outcomes of state machine commands", **found})
 
 
 if __name__ == "__main__":

@@ -95,8 +95,7 @@ def main() -> int:
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-scripts-") as directory:
         result = campaign(Path(directory), a.runs, a.kib)
-    print_result(result)
-    return bool(result["violations"])
+    return print_result(result)
 
 
 if __name__ == "__main__":
