@@ -25,7 +25,7 @@ RUN chmod -R a+rX /etc/dengine \
     && install --directory --owner=10001 --group=10001 --mode=750 /var/lib/dengine
 # DENGINE_HEALTH is for commands run in the container, such as `dengine status` and `dengine backup`.
 ENV PATH=/opt/dengine/bin:$PATH \
-    DENGINE_HEALTH=http://127.0.0.1:10001
+    DENGINE_HEALTH=127.0.0.1:10001
 USER 10001:10001
 WORKDIR /var/lib/dengine
 VOLUME /var/lib/dengine

@@ -23,7 +23,7 @@ INCLUDED = re.compile(
     | (_api | _model | _recipes | _values | cache | client | contrib | typed)/.*
     | _machines/(__init__ | base | serialization | shapes | sources)
     | _security/(__init__ | tokens)
-    | _system/(__init__ | backend | clock | fork_hooks | readiness | stdio | text | threads
+    | _system/(__init__ | backend | clock | fork_hooks | hosts | readiness | stdio | text | threads
                | tls_errors | unix)
     | cli/(__init__ | admin | arguments | attach | credentials | output | progress
            | clusters | exporting | importing

@@ -27,7 +27,7 @@ def explain_tls_error(error: ssl.SSLError, authority: str = "ca") -> str:
     reason = (code or str(error)).replace("_", " ").lower()
     # A Python that is older than its OpenSSL 3.2 has only the text of RECORD_LAYER_FAILURE.
     if code in NOT_TLS or (not code and "record layer failure" in reason):
-        return "the server does not use TLS; use http:// instead of https://"
+        return "the server does not use TLS; to do without it, start the address with http://"
     if code == "TLSV13_ALERT_CERTIFICATE_REQUIRED":
         return "the server requires a client certificate"
     if "_ALERT_" in code:

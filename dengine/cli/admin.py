@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import json
-import socket
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from functools import cache
+from contextlib import contextmanager
 from http.client import BadStatusLine, HTTPException, HTTPResponse, IncompleteRead
 from typing import TYPE_CHECKING, TypeGuard, TypeVar
 from urllib.parse import urlsplit
@@ -17,18 +15,16 @@ import click
 
 from dengine import errors
 from dengine.cli.arguments import SECONDS
-from dengine.client._auth import Credentials, load_credentials
-from dengine.client._connection import RAFT, NoTls
-from dengine.client._endpoint import Endpoint
-from dengine.client._network import Network
-from dengine.client._urls import has_scheme, split_endpoints
+from dengine.client._auth import load_credentials
+from dengine.client._connection import RAFT
+from dengine.client._urls import has_scheme, parts_of, split_endpoints
 
 if TYPE_CHECKING:
     from ssl import SSLError
 
 F = TypeVar("F", bound=Callable[..., None])
 
-HEALTH = "http://127.0.0.1:10001,http://127.0.0.1:10002,http://127.0.0.1:10003"
+HEALTH = "127.0.0.1:10001,127.0.0.1:10002,127.0.0.1:10003"
 MAX_TIMEOUT_S = 1e6  # a socket's timeout overflows at 24 days on Windows
 # Raised when a request was sent but its response is incomplete. An unsent request raises URLError.
 INCOMPLETE = (ConnectionError, TimeoutError, BadStatusLine, IncompleteRead)
@@ -60,17 +56,14 @@ def health_options(timeout: float, timeout_help: str, note: str = "") -> Callabl
 
 
 def urls_of(health: str) -> list[str]:
-    """Return the base URL of each address in a comma-separated list.
-
-    One that is to be tried with TLS first has no scheme. `send` chooses that.
-    """
+    """Return the base URL of each address in a comma-separated list."""
     refuse_password(health)
     urls = []
     for url in split_endpoints(health):
         url = url.rstrip("/")
         for path in PATHS:
             url = url.removesuffix(path)
-        urls.append(url if has_scheme(url) or load_credentials().asks_for_tls else f"http://{url}")
+        urls.append(url if has_scheme(url) else f"{scheme_of(url)}://{url}")
     return urls
 
 
@@ -81,28 +74,13 @@ def url_of(health: str) -> str:
     return urls[0]
 
 
-@cache
-def endpoint_at(address: str, credentials: Credentials) -> Endpoint:
-    return Endpoint(address, credentials, Network())
-
-
-def with_scheme(url: str, timeout: float) -> str:
-    """Add the scheme that the server uses, by the rules of the clients. Raises URLError."""
-    address, slash, path = url.partition("/")
-    endpoint = endpoint_at(address, load_credentials())
-    if endpoint.may_fall_back and (secure := endpoint.secure):
-        try:
-            with (
-                socket.create_connection((endpoint.host, endpoint.port), timeout) as connection,
-                suppress(NoTls),
-            ):
-                tls = secure(connection)
-                tls.handshake()
-                tls.flush()
-        except OSError as error:
-            if endpoint.may_fall_back:  # otherwise the request reports what is wrong with TLS
-                raise urllib.error.URLError(error) from None
-    return f"{endpoint.origin}{slash}{path}"
+def scheme_of(address: str) -> str:
+    """Return the scheme of an address that has none, by the rule of the clients."""
+    try:
+        _, host, _ = parts_of(address)
+    except errors.ConfigError:  # the request reports what is wrong with it
+        host = ""
+    return load_credentials().scheme_for(host)
 
 
 def refuse_password(url: str) -> None:
@@ -117,7 +95,6 @@ def refuse_password(url: str) -> None:
 def send(url: str, timeout: float, method: str = "GET", body: object = None) -> HTTPResponse:
     """Send a request with this process's credentials and a JSON body. urllib errors propagate."""
     timeout = min(timeout, MAX_TIMEOUT_S)
-    url = url if has_scheme(url) else with_scheme(url, timeout)
     request = urllib.request.Request(url, method=method)
     if body is not None:
         request.data = json.dumps(body).encode()
@@ -139,7 +116,7 @@ def open_response(
 ) -> Iterator[HTTPResponse]:
     """Yield the node's response, or raise a dengine error. Any method but GET changes state."""
     where = urlsplit(target)
-    url = f"{where.scheme}://{where.netloc}" if has_scheme(target) else target.partition("/")[0]
+    url = f"{where.scheme}://{where.netloc}"
     try:
         with send(target, timeout, method, body) as response:
             yield response

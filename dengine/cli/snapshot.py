@@ -10,7 +10,7 @@ from dengine import errors
 from dengine.cli.admin import open_response, url_of
 from dengine.cli.arguments import SECONDS
 
-HEALTH = "http://127.0.0.1:10001"
+HEALTH = "127.0.0.1:10001"
 FIELDS = ("node_id", "snapshot", "revision", "up_to_date")
 
 

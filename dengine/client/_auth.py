@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from dengine._model.names import CA, CERTIFICATE, KEY, TOKEN, TOKEN_FILE
+from dengine._system.hosts import is_loopback
 from dengine._system.text import read_text
 from dengine.errors import ConfigError
 
@@ -47,14 +48,13 @@ class Credentials(NamedTuple):
             token = latest.token
         return f"Authorization: Bearer {token}\r\n" if token else ""
 
-    @property
-    def asks_for_tls(self) -> bool:
-        """Whether an address without a scheme is tried with TLS first."""
-        return bool(self.ca or self.certificate)
+    def scheme_for(self, host: str) -> str:
+        """Return the scheme of an address that has none. The server has no say in it."""
+        has_token = self.token or self.token_file
+        needs_tls = self.ca or self.certificate or (has_token and not is_loopback(host))
+        return "https" if needs_tls else "http"
 
-    def secure(
-        self, host: str, on_first_bytes: Callable[[bytes], None]
-    ) -> Callable[[socket], TlsSocket]:
+    def secure(self, host: str) -> Callable[[socket], TlsSocket]:
         """Return a function that wraps a socket to `host` in TLS. Raises ConfigError."""
         from dengine.client._tls import TlsSocket
 
@@ -64,7 +64,7 @@ class Credentials(NamedTuple):
             nonlocal context
             with suppress(ConfigError):  # the files may be being rewritten; keep the last context
                 context = context_of(self, *self.stamps())
-            return TlsSocket(sock, context, host, on_first_bytes)
+            return TlsSocket(sock, context, host)
 
         return secured
 

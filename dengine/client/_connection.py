@@ -93,10 +93,6 @@ class WrongPort(TransportError):
     """The address is a node's Raft port. Nothing was changed."""
 
 
-class NoTls(TransportError):
-    """The server does not use TLS, and the endpoint has switched to plaintext. Nothing was sent."""
-
-
 class Message(Protocol):
     """What a connection needs of a request."""
 

@@ -6,12 +6,11 @@ import os
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import lru_cache
 from math import inf
 from typing import TYPE_CHECKING
 
 from dengine.client._auth import Credentials
-from dengine.client._connection import Connection, NoTls
+from dengine.client._connection import Connection
 from dengine.client._network import Lookup, Network
 from dengine.client._resolver import Resolved, SocketAddress, addresses_of
 from dengine.client._urls import has_scheme, is_socket, parts_of, socket_path_of
@@ -22,7 +21,6 @@ if TYPE_CHECKING:
 MAX_IDLE_S = 10.0  # maximum idle time before reuse; nodes close connections after 15 s
 HAND_OVER_S = 0.1  # the same for a connection that may never be established
 CURRENT_S = 1.0  # how long a lookup or a response shows that an address belongs to its host name
-TLS_RECORDS = b"\x15", b"\x16"  # the first byte of an alert, and of a handshake
 NO_SUCH_NAME = socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME)
 
 
@@ -135,7 +133,6 @@ class Endpoint:
     lookup_started = 0.0
 
     secure: Callable[[socket.socket], TlsSocket] | None = None
-    may_fall_back = False  # to plaintext: it was given without a scheme, and has not spoken TLS
 
     def __init__(self, url: str, credentials: Credentials, network: Network) -> None:
         """Raise ConfigError for an invalid URL."""
@@ -150,32 +147,17 @@ class Endpoint:
             self.addresses = [Address(self, socket.AF_UNIX, self.host)]
             return
         scheme, self.host, self.port = parts_of(url)
+        if not has_scheme(url) and credentials.scheme_for(self.host) == "https":
+            scheme, _, self.port = parts_of(f"https://{url.strip().removeprefix('//')}")
         name = f"[{self.host}]" if ":" in self.host else self.host
         self.name = f"{name}:{self.port}"  # for the Host header
-        self.may_fall_back = credentials.asks_for_tls and not has_scheme(url)
-        self.url = self.name if self.may_fall_back else f"{scheme}://{self.name}"
-        if scheme == "https" or self.may_fall_back:
-            self.secure = credentials.secure(self.host, self.on_first_bytes)
+        self.url = f"{scheme}://{self.name}"
+        if scheme == "https":
+            self.secure = credentials.secure(self.host)
         try:
             self.update(addresses_of(self.host, self.port, socket.AI_NUMERICHOST))
         except (socket.gaierror, UnicodeError):
             self.is_name = True
-
-    @property
-    def origin(self) -> str:
-        """The scheme, host and port of its next connection."""
-        return f"{'https' if self.secure else 'http'}://{self.name}"
-
-    def on_first_bytes(self, data: bytes) -> None:
-        """Decide by the response to a TLS handshake whether to use TLS. Raise NoTls if not."""
-        if self.may_fall_back and data.startswith(b"HTTP/"):
-            self.secure = None
-            warn_once_of_plaintext(self.name)
-            raise NoTls("the server does not use TLS")
-        if self.may_fall_back and data.startswith(TLS_RECORDS):
-            self.may_fall_back = False
-            self.secure = self.secure or self.credentials.secure(self.host, self.on_first_bytes)
-            self.url = self.origin
 
     def mark_failed(self) -> None:
         self.failed = self.network.now()
@@ -224,15 +206,3 @@ class Endpoint:
         self.close()
         for connection in [each for address in self.addresses for each in address.busy]:
             connection.close()
-
-
-@lru_cache(1024)
-def warn_once_of_plaintext(name: str) -> None:
-    import logging
-
-    logging.getLogger("dengine.tls").warning(
-        "%s does not use TLS, so the token and the data are sent in plaintext; write https://%s "
-        "to forbid that",
-        name,
-        name,
-    )

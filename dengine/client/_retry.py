@@ -32,7 +32,6 @@ from dengine.client._commands.kv import LEADER, Request
 from dengine.client._connection import (
     MALFORMED,
     Connection,
-    NoTls,
     Response,
     TransportError,
     WrongPort,
@@ -456,10 +455,6 @@ class RetryLoop(Generic[T]):
         if isinstance(error, WrongPort):
             message = f"{connection.address.url} is {error}: {HTTP_PORT}"
             self.reject(lambda: errors.RequestError(message))
-            return None
-        if isinstance(error, NoTls):
-            self.targets.start_round(without=[each.address for each in self.in_flight.values()])
-            self.schedule_next()
             return None
         if error.sent:
             self.failures.record_lost_response()

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import socket
 import ssl
-from collections.abc import Callable
 
 from dengine._model.interrupts import ignoring
 from dengine._system.tls_errors import explain_tls_error
 
 CHUNK_BYTES = 1 << 16  # bytes to encrypt or read at a time
 RECORD_BYTES = 1 << 14  # the most plaintext that one TLS record holds
-HEADER_BYTES = 5  # of a TLS record
 # Alerts with which a server rejects the client. It has read no request in that case.
 REJECTION_ALERTS = ("CERTIFICATE", "UNKNOWN_CA", "ACCESS_DENIED", "HANDSHAKE_FAILURE")
 
@@ -28,16 +26,8 @@ class TlsSocket:
     reads = True  # it needs data from the server before it can send
     has_ended = False  # the server has closed its side of TLS, though perhaps not of TCP
 
-    def __init__(
-        self,
-        sock: socket.socket,
-        context: ssl.SSLContext,
-        host: str,
-        on_first_bytes: Callable[[bytes], None],
-    ) -> None:
+    def __init__(self, sock: socket.socket, context: ssl.SSLContext, host: str) -> None:
         self.sock = sock
-        self.on_first_bytes = on_first_bytes
-        self.first_bytes = b""  # that the server has sent, up to HEADER_BYTES
         self.incoming = ssl.MemoryBIO()
         self.outgoing = ssl.MemoryBIO()
         self.tls = context.wrap_bio(self.incoming, self.outgoing, server_hostname=host)
@@ -104,9 +94,6 @@ class TlsSocket:
 
     def fill(self) -> None:
         data = self.sock.recv(CHUNK_BYTES)
-        if len(self.first_bytes) < HEADER_BYTES:
-            self.first_bytes = (self.first_bytes + data)[:HEADER_BYTES]
-            self.on_first_bytes(self.first_bytes)
         if data:
             self.incoming.write(data)
         else:

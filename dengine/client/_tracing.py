@@ -78,7 +78,7 @@ def traced(loop: RetryLoop[T], results: list[T]) -> Steps[None]:
             span.set_attributes(
                 {
                     "http.response.status_code": status,
-                    "url.full": endpoint.origin + request.path,
+                    "url.full": endpoint.url + request.path,
                     "server.address": endpoint.host,
                 }
             )

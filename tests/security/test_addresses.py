@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner
 
 import dengine
-from dengine.cli import COMMANDS, root
+from dengine.cli import COMMANDS, admin, root
 from dengine.errors import ConfigError, Error
 from tests.support.cluster import Cluster, eventually, free_ports, shipped_with
 
@@ -32,13 +32,15 @@ FORMS = [
     ("https://{down},http://{port}", "ca", REFUSAL, [PLAIN]),
     ("http://{down},{port}", "ca", REFUSAL, [PLAIN]),
     ("{port}", "", REFUSAL, [PLAIN]),
-    ("{port}", "ca", REFUSAL, [TLS, PLAIN]),
+    ("{port}", "ca", REFUSAL, [TLS]),
+    ("{port}", "certificate", REFUSAL, [TLS]),
     ("{port}", "ca", ALERT, [TLS]),
     ("{port}", "ca", b"", [TLS]),
     ("{port}", "ca", b"\x00 neither", [TLS]),
     ("{down},{port}", "certificate", ALERT, [TLS]),
 ]
 TIMEOUT_S = 0.15
+NO_TLS = "the server does not use TLS; to do without it, start the address with http://"
 LINES = """
     put k v --endpoint
     get k --endpoint
@@ -191,25 +193,57 @@ def test_address_that_has_spoken_tls_never_falls_back(files):
     assert received[:3] == [TLS] * 3
 
 
-def test_ca_must_be_readable_and_keeps_the_default_port(files):
+def test_ca_must_be_readable_and_selects_the_port_of_https(files):
     with pytest.raises(ConfigError, match="No such file"):
         dengine.Client("localhost:1", ca=files / "missing")
     with dengine.Client("localhost", ca=files / "ca.crt") as client:
-        assert client.__getstate__()["endpoints"] == ["localhost:80"]
+        assert client.__getstate__()["endpoints"] == ["https://localhost:443"]
+
+
+@pytest.mark.parametrize(
+    ("host", "has_token", "scheme"),
+    [
+        *((host, True, "http") for host in ("localhost", "127.0.0.1", "127.9.9.9", "[::1]")),
+        *(
+            (host, True, "https")
+            for host in ("db1", "192.0.2.1", "[2001:db8::1]", "127.0.0.1.test")
+        ),
+        ("db1", False, "http"),
+    ],
+)
+def test_token_leaves_the_machine_only_with_tls(monkeypatch, host, has_token, scheme):
+    monkeypatch.setenv("DENGINE_ACCESS_TOKEN", TOKEN if has_token else "")
+    with dengine.Client(f"{host}:1") as client:  # it connects only for a request
+        assert client.__getstate__()["endpoints"] == [f"{scheme}://{host}:1"]
+    assert admin.urls_of(f"{host}:1") == [f"{scheme}://{host}:1"]
+    assert admin.urls_of(f"http://{host}:1") == [f"http://{host}:1"]
+
+
+def test_token_file_that_is_still_empty_counts_as_a_token(tmp_path):
+    (tmp_path / "token").touch()
+    with dengine.Client("db1:1", token=tmp_path / "token") as client:
+        assert client.__getstate__()["endpoints"] == ["https://db1:1"]
+
+
+def test_default_addresses_use_tls_with_a_ca(files, monkeypatch):
+    assert admin.url_of(admin.HEALTH) == "http://127.0.0.1:10001"
+    monkeypatch.setenv("DENGINE_CA", str(files / "ca.crt"))
+    assert admin.url_of(admin.HEALTH) == "https://127.0.0.1:10001"
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("has_tls", [False, True])
-def test_ca_without_a_scheme_works_with_either_kind_of_node(tmp_path, files, caplog, has_tls):
+def test_ca_without_a_scheme_works_only_with_tls(tmp_path, files, monkeypatch, has_tls):
     cluster = Cluster(tmp_path, n=1)
     node, ca = cluster.nodes[1], str(files / "ca.crt")
+    monkeypatch.setenv("DENGINE_CA", ca)
     if has_tls:
         cluster.encrypt(files)
-    with cluster:
-        for revision in (1, 2):
-            with dengine.Client(f"127.0.0.1:{node.http}", ca=ca) as client:
-                assert client.put("k", "v") == revision
-        arguments = ["backup", f"127.0.0.1:{node.health}", str(tmp_path / "file"), "--ca", ca]
-        assert "1 keys" in CliRunner().invoke(root, arguments).output
-    assert caplog.text.count("sent in plaintext") == (0 if has_tls else 2)  # once for each port
-    assert "refused a client" not in node.log.read_text()
+    with cluster, dengine.Client(f"127.0.0.1:{node.http}", timeout=20 if has_tls else 2) as client:
+        if has_tls:
+            assert client.put("k", "v") == 1
+        else:
+            with pytest.raises(Error, match=NO_TLS):
+                client.put("k", "v")
+        arguments = ["backup", f"127.0.0.1:{node.health}", str(tmp_path / "file")]
+        assert ("1 keys" if has_tls else NO_TLS) in CliRunner().invoke(root, arguments).output

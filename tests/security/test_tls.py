@@ -133,7 +133,7 @@ def test_advice_for_the_codes_of_openssl(
 
 
 def test_reason_that_python_cannot_name() -> None:
-    assert "use http://" in explain_tls_error(ssl.SSLError(1, "[SSL] record layer failure"))
+    assert "with http://" in explain_tls_error(ssl.SSLError(1, "[SSL] record layer failure"))
 
 
 @pytest.mark.usefixtures("client_clock")
@@ -143,7 +143,7 @@ def test_https_to_a_plain_port_suggests_http(tmp_path: Path) -> None:
         Cluster(tmp_path, n=1) as plain,
         Client(f"https://{HOST}:{plain.nodes[1].http}", timeout=0.5) as client,
     ):
-        with pytest.raises(errors.NotProposedError, match="use http:// instead"):
+        with pytest.raises(errors.NotProposedError, match="start the address with http://"):
             client.put("k", "v")
         assert plain.get(1, "k").status == 404
 
