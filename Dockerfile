@@ -2,7 +2,8 @@
 #
 # The build compiles dengine. To skip that, pass --build-arg PACKAGE=dist/NAME.whl with a wheel from
 # `make wheels` that matches the Python of BASE. The node reads its settings from
-# /etc/dengine/node.toml; environment variables (DENGINE__SECTION__KEY) override them.
+# /etc/dengine/node.toml; environment variables (DENGINE__SECTION__KEY) override them. It starts
+# only once you have chosen who may use it; see "A single container" in docs/deploy.md.
 ARG BASE=python:3.13-slim-bookworm
 
 FROM ${BASE} AS build

@@ -173,7 +173,8 @@ class Node:
         self._update_downtime()
 
     async def _listen(self) -> None:
-        sockets = self._raft_port or await ports.hold(ports.raft_port(self.config))
+        port = ports.raft_port(self.config, self.members.values())
+        sockets = self._raft_port or await ports.hold(port)
         self._raft_port = []
         ports.ready(*sockets)
         for each in sockets:

@@ -1,7 +1,8 @@
 """Reserves a node's ports, and explains which setting to change if one is unavailable.
 
 A port is reserved at startup. Until a server listens on it, connections are refused and no other
-process can bind it.
+process can bind it. A port that lacks protection is bound only on loopback, unless the operator
+trusts the network.
 """
 
 from __future__ import annotations
@@ -19,8 +20,9 @@ from typing import TYPE_CHECKING
 
 from dengine._node.resolver import addresses_of, reason
 from dengine._system.backend import PORTABLE
-from dengine.config._load import variable
-from dengine.config._schema import split_address
+from dengine._system.hosts import is_loopback
+from dengine.config._load import environment_trusts_network, variable
+from dengine.config._schema import TRUSTED, split_address
 from dengine.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -34,6 +36,7 @@ NAME_S = 60.0  # how long to wait for DNS, since a container often starts before
 RETRY_S = 0.5  # interval between lookups
 ANY = {"::": ["::", "0.0.0.0"]}  # fall back to IPv4 if IPv6 is unavailable
 HOST = re.compile("[0-9A-Za-z._-]+|[0-9A-Fa-f.]*:[0-9A-Fa-f.:]*:[0-9A-Fa-f.:]*")
+WILDCARDS = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # and where a connection to each one arrives
 NOT_HERE = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 
 
@@ -52,6 +55,7 @@ class Port:
     flag: str
     host_key: str
     host_flag: str
+    lacks: str = ""  # the protection that it needs off loopback, as advice
 
     def setting(self, *, host: bool = False) -> str:
         """Describe where the user can change the port, or the host if `host` is true."""
@@ -83,7 +87,10 @@ def engine_port(config: Config, host: object, number: object) -> Port:
             f"health_port = {number}: already used for peers by "
             "cluster.listen_address; choose another port"
         )
-    return Argument(config.cluster.node_id, host, number, "health_port", "", "health_host", "")
+    lacks = _lacks_for_clients(config)
+    return Argument(
+        config.cluster.node_id, host, number, "health_port", "", "health_host", "", lacks
+    )
 
 
 def http_ports(config: Config) -> list[Port]:
@@ -97,17 +104,70 @@ def http_ports(config: Config) -> list[Port]:
     if config.etcd.port:
         found.append(("etcd.port", "", config.etcd.port))
     return [
-        Port(node, http.host, number, key, flag, "http.host", "--host")
+        Port(node, http.host, number, key, flag, "http.host", "--host", _lacks_for_clients(config))
         for key, flag, number in found
     ]
 
 
-def raft_port(config: Config) -> Port:
-    """Return the port for peer connections."""
+def raft_port(config: Config, members: Iterable[str] = ()) -> Port:
+    """Return the port for peer connections. `members` are addresses that the settings may lack.
+
+    An unprotected wildcard, as in d-engine's files, means loopback if all members are there.
+    """
+    cluster = config.cluster
     key, flag = "cluster.listen_address", "--listen-address"
-    return Port(
-        config.cluster.node_id, *split_address(config.cluster.listen_address), key, flag, key, flag
-    )
+    host, number = split_address(cluster.listen_address)
+    lacks = _lacks_for_peers(config)
+    addresses = [cluster.me.address, *(peer.address for peer in cluster.peers), *members]
+    hosts = [WILDCARDS.get(each, each) for each, _ in map(split_address, addresses)]
+    if lacks and host in WILDCARDS and all(map(is_loopback, hosts)):
+        host = hosts[0]
+    return Port(cluster.node_id, host, number, key, flag, key, flag, lacks)
+
+
+def _lacks_for_clients(config: Config) -> str:
+    if config.access.required or config.tls.client_certificates == "Required":
+        return ""
+    return "" if _is_trusted(config) else "require tokens with access.required = true"
+
+
+def _lacks_for_peers(config: Config) -> str:
+    if _is_trusted(config):
+        return ""
+    if config.tls.mixed:
+        return "remove tls.mixed once all nodes have TLS"
+    return "" if config.tls.certificate else "enable TLS in the section [tls]"
+
+
+def _is_trusted(config: Config) -> bool:
+    return config.access.trusted_network or environment_trusts_network()
+
+
+def _startup_ports(config: Config) -> list[Port]:
+    return [*http_ports(config), *([raft_port(config)] if config.cluster.peers else [])]
+
+
+def check_protection(config: Config) -> None:
+    """Raise ConfigError if a port would be refused for lack of protection.
+
+    A name that does not resolve here is taken to be off loopback.
+    """
+    for port in _startup_ports(config):
+        addresses = [port.host]
+        if port.lacks:
+            with suppress(OSError, UnicodeError):
+                addresses = [str(found[4][0]) for found in socket.getaddrinfo(port.host, None)]
+        _require_protection(port, addresses)
+
+
+def _require_protection(port: Port, addresses: list[str]) -> None:
+    if port.lacks and not all(map(is_loopback, addresses)):
+        raise ConfigError(
+            f"{port.host_key} = {port.host}: anyone who reaches port {port.number} could read and "
+            f"change all data; {port.lacks} (see docs/security.md), or listen on 127.0.0.1; if "
+            f"only trusted machines can reach it, set {variable(TRUSTED)}=true in this node's "
+            f"environment, or {TRUSTED} = true"
+        )
 
 
 def check(config: Config) -> None:
@@ -115,7 +175,7 @@ def check(config: Config) -> None:
 
     Host names are skipped, because startup waits for them to resolve.
     """
-    for port in [*http_ports(config), *([raft_port(config)] if config.cluster.peers else [])]:
+    for port in _startup_ports(config):
         with suppress(socket.gaierror, UnicodeError):
             socket.getaddrinfo(port.host, None, flags=socket.AI_NUMERICHOST)
             for sock in bind(port, [port.host]):
@@ -161,6 +221,7 @@ def bind(port: Port, addresses: list[str], *, one: bool = False) -> list[socket.
     An address that this machine lacks is skipped if another one works. For example, `localhost`
     often resolves to ::1 even without IPv6.
     """
+    _require_protection(port, addresses)
     reserved: list[socket.socket] = []
     refused: tuple[str, OSError] | None = None
     for number in ANY.get(port.host, addresses):

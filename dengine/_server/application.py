@@ -2,9 +2,7 @@
 
 import logging
 import socket
-from contextlib import suppress
 from functools import partial
-from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from dengine._core.http.access import Guard
@@ -99,11 +97,8 @@ def http_server(
     )
 
 
-def create_admission(
-    engine: "EngineBase", node: Node, config: Config, host: str = ""
-) -> Admission | None:
-    """Return the access control, or None if it is off. Warn if it is off on a non-local host."""
-    host = host or config.http.host
+def create_admission(engine: "EngineBase", node: Node, config: Config) -> Admission | None:
+    """Return the access control, or None if it is off."""
     if config.access.required:
         admission = Admission(
             engine,
@@ -112,20 +107,7 @@ def create_admission(
         )
         node.on_role.append(admission.guard.invalidate)
         return admission
-    if not is_local(host):
-        logger.warning(
-            "anyone who can reach %s can read and change all data and remove nodes; set "
-            "access.required, or keep that network private",
-            host,
-        )
     return None
-
-
-def is_local(host: str) -> bool:
-    """Return whether the host is a loopback address."""
-    with suppress(ValueError):
-        return ip_address(host).is_loopback
-    return host.lower() == "localhost"
 
 
 def host_names(config: Config, host: str = "") -> frozenset[str]:

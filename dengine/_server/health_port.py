@@ -45,7 +45,7 @@ class HealthPort:
     ) -> None:
         if engine is None:
             engine = create_engine(node, config)
-            admission = create_admission(engine, node, config, host)
+            admission = create_admission(engine, node, config)
         self.health = Health(
             node,
             http,

@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 
 from dengine import config as configuration
 from dengine._system.dirlock import printable
-from dengine.config._load import as_table, value_of
-from dengine.config._schema import FIELDS, STRATEGY, show
+from dengine.config._load import as_table, environment_trusts_network, value_of
+from dengine.config._schema import FIELDS, STRATEGY, TRUSTED, show
 from dengine.errors import ConfigError
 
 log = logging.getLogger("dengine.shared")
@@ -23,7 +23,7 @@ IGNORED = ("cluster.db_root_dir", "cluster.lock_timeout_ms")
 TO_CHANGE = "the options take effect once all processes have closed the store"
 # The settings that release 0.9 lacks. Its processes reject options that have one, so each is sent
 # only if it differs from its default.
-NEWER: tuple[str, ...] = ()
+NEWER: tuple[str, ...] = (TRUSTED,)
 
 
 class Options(NamedTuple):
@@ -68,6 +68,8 @@ def options_of(
     for name in NEWER:
         if value_of(config, name) == FIELDS[name].default:
             leave_out(settings, name)
+    if environment_trusts_network():  # a helper inherits that, and workers of 0.9 can still attach
+        leave_out(settings, TRUSTED)
     settings["machines"] = {
         **settings["machines"],
         **{name: import_path(name, machine) for name, machine in (machines or {}).items()},

@@ -178,7 +178,7 @@ class Node:
     def url(self) -> str:
         """Return the URL of the node's HTTP port as seen from this machine."""
         http = self.config.http
-        host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(http.host, http.host)
+        host = ports.WILDCARDS.get(http.host, http.host)
         scheme = "https" if self.config.tls.certificate else "http"
         return f"{scheme}://{f'[{host}]' if ':' in host else host}:{http.port}"
 

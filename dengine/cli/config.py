@@ -33,6 +33,7 @@ def check(file: str, node_id: int | None) -> None:
     from dengine._server import service
 
     c = load(file, {"cluster.node_id": node_id})
+    ports.check_protection(c)
     service.check(c)
     if (owner := read_meta(c.cluster.db_root_dir).get("node", 0)) not in (0, c.cluster.node_id):
         raise ConfigError(

@@ -20,6 +20,7 @@ from dengine.config._schema import (
     RULES,
     SECTIONS,
     STRATEGY,
+    TRUSTED,
     Batch,
     BatchPolicy,
     Config,
@@ -264,6 +265,12 @@ def _check_type(path: str, setting: Setting) -> None:
         key = path + inside.removesuffix("`")
         message = f"{setting.origin}: {key} = {show(value)}: {explain(what, value)}; {fix}"
         raise _error(message.replace("`", "")) from None
+
+
+def environment_trusts_network() -> bool:
+    """Return whether the variable of access.trusted_network is true in this process."""
+    own = {variable(TRUSTED): os.environ.get(variable(TRUSTED), "")}
+    return any(coerce(setting.value, TRUSTED) is True for _, setting in _from_environment(own))
 
 
 def variable(path: str) -> str:

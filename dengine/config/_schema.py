@@ -698,6 +698,14 @@ class Access(Section, frozen=True, kw_only=True):
             "requests",
         ),
     ] = False
+    trusted_network: Annotated[
+        bool,
+        _text(
+            "Open ports to other machines although they lack tokens or TLS. Anyone who reaches "
+            "such a port can read and change all data. Every `Engine` honors its environment "
+            "variable, also with a `Config` or a directory",
+        ),
+    ] = False
     audit_file: Annotated[
         str,
         _text(
@@ -821,6 +829,7 @@ LEASE = "raft.read_consistency.lease_duration_ms"
 HEARTBEAT = "raft.replication.heartbeat_ms"
 MEMBERS = "cluster.initial_cluster"
 LISTEN = "cluster.listen_address"
+TRUSTED = "access.trusted_network"
 FLUSH = "raft.persistence.flush_policy"
 STRATEGY = "raft.persistence.strategy"
 NO_TLS = "the node serves plain HTTP without a certificate; set tls.certificate or remove this key"

@@ -16,6 +16,10 @@ STRATEGY_COMMENTS = {
     "MemFirst": "# A write is acknowledged when a majority has it in the page cache. It survives "
     "kill -9\n# of all nodes, and power loss on a minority of them.",
 }
+TRUSTED = (
+    "# Anyone who reaches the ports can read and change all data, so keep their network private.\n"
+    "[access]\ntrusted_network = true\n"
+)
 FLUSH = "flush_policy = { Batch = { threshold = 100, interval_ms = 20 } }\n"
 
 
@@ -42,6 +46,7 @@ def settings(
             persistence(plan),
             *([etcd(nodes, me or nodes[0])] if nodes[0].etcd_port else []),
             *([security(f"{certs}/{own}", certs)] if plan.secure else []),
+            *([TRUSTED] if external and not plan.secure else []),
         ]
     )
 
@@ -79,8 +84,7 @@ def cluster(
 def http(plan: Plan, me: Node, *, external: bool) -> str:
     host = quoted("127.0.0.1" if me.host == "localhost" else me.host.strip("[]"))
     if external:
-        private = "" if plan.secure else "; keep the ports on a private network"
-        host = f'"::"  # all IPv4 and IPv6 addresses{private}'
+        host = '"::"  # all IPv4 and IPv6 addresses'
     names = f"names = [{', '.join(map(quoted, plan.names))}]\n" if plan.names else ""
     return f"[http]\nhost = {host}\nport = {me.http_port}\nhealth_port = {me.health_port}\n{names}"
 

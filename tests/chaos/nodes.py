@@ -256,6 +256,8 @@ def build(plan: Plan, root: Path, network: Network | None) -> dict[int, Node]:
             "http.port": node.http,
             "http.health_port": node.health,
         }
+        if network is not None:
+            own["access.trusted_network"] = True
         if plan.strategy != "MemFirst":
             own["raft.persistence"] = {"strategy": plan.strategy}
         own["log.mmap"] = "Auto" if (plan.seed + node.id) % 3 else "Never"  # both write paths

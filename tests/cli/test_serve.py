@@ -202,7 +202,7 @@ def test_joining_nodes_cannot_share_a_port(tmp_path: Path) -> None:
         refused = cluster.spawn(3)
         assert refused.wait(WAIT_S) == 2
         output = second.log.read_text()
-        assert f"port {first.raft} of 0.0.0.0 is already in use" in output
+        assert f"port {first.raft} of 127.0.0.1 is already in use" in output
         assert "cluster.listen_address of node 3" in output
         assert cluster.terminate(2) == 0
     finally:

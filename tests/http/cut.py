@@ -74,6 +74,7 @@ def node(network: Network, root: Path, i: int, retention_ms: int = RETENTION_MS)
                     {"id": n, "address": f"{network.address(n)}:{RAFT}"} for n in (1, 2, 3)
                 ],
                 "cluster.db_root_dir": str(root / f"db{i}"),
+                "access.trusted_network": True,
                 "http.host": "0.0.0.0",
                 "http.port": HTTP,
                 "http.health_port": HEALTH,

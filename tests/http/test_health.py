@@ -347,7 +347,8 @@ def configuration(port: int = 0) -> Any:
         watch=SimpleNamespace(max_connections=10),
         machines={},
         etcd=SimpleNamespace(port=0),
-        access=SimpleNamespace(required=False, audit_file=""),
+        access=config.Access(),
+        tls=config.Tls(),
         tracing=SimpleNamespace(enabled=False),
         limits=SimpleNamespace(key_bytes=4096, value_bytes=1 << 20, waiting_bytes=1 << 26),
         http=SimpleNamespace(

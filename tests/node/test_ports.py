@@ -34,6 +34,7 @@ def settings(host: str = LOOPBACK, listen: str = "127.0.0.1:9081") -> Config:
         cluster = {{ node_id = 1, db_root_dir = "db", listen_address = "{listen}",
             initial_cluster = [{{ id = 1, address = "{listen}" }}, {{ id = 2, address = "b:1" }}] }}
         http = {{ host = "{host}", port = {http}, health_port = {health} }}
+        access.trusted_network = true
         """.replace("\n            ", " "),
         "test",
     )
@@ -121,7 +122,7 @@ def test_non_local_address_is_reported() -> None:
 def test_missing_address_exits_with_a_status_that_allows_restarts(tmp_path: Path) -> None:
     (tmp_path / "n.toml").write_text(
         'cluster = { node_id = 1, db_root_dir = "db", initial_cluster = [{ id = 1, address = '
-        '"a:1" }] }\nhttp.host = "192.0.2.7"'
+        '"a:1" }] }\nhttp.host = "192.0.2.7"\naccess.required = true'
     )
     done = subprocess.run(
         [sys.executable, "-m", "dengine", "serve", "n.toml"],

@@ -224,7 +224,7 @@ def test_a_port_for_other_machines_is_refused(tmp_path: Path) -> None:
             "-m",
             "dengine",
             "serve",
-            Cluster(tmp_path, 1).nodes[1].config,
+            Cluster(tmp_path, 1, settings={"access.trusted_network": True}).nodes[1].config,
             "--host",
             "0.0.0.0",
         ],

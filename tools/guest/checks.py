@@ -178,6 +178,7 @@ def image(cluster: Cluster) -> str:
         f"cd ~/dengine && DOCKER_BUILDKIT=1 docker build --tag {IMAGE} "
         "--build-arg BASE=base --build-arg PACKAGE=$(echo dist/*.whl) ."
     )
+    assert "DENGINE__ACCESS__TRUSTED_NETWORK" in guest.run(f"docker run --rm {IMAGE} 2>&1 || true")
     start_single(guest, "--publish 127.0.0.1:8081:8081")
     guest.run("curl -sS --fail-with-body http://127.0.0.1:8081/kv/key -X PUT -d value")
     assert guest.run("docker exec single id -u") == "10001"
@@ -205,7 +206,7 @@ def start_single(guest: Guest, options: str) -> None:
     """Start a standalone node that can write only to its volume, and wait until it is healthy."""
     guest.run(
         "docker run --detach --name single --read-only --volume single:/var/lib/dengine "
-        f"{options} {IMAGE}"
+        f"--env DENGINE__ACCESS__TRUSTED_NETWORK=true {options} {IMAGE}"
     )
     guest.until("docker inspect --format '{{.State.Health.Status}}' single | grep -x healthy")
 

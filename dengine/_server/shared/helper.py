@@ -145,14 +145,14 @@ class Helper:
                 asyncio.run_coroutine_threadsafe(self.runner.replay(self.engine), self.runner.loop)
             )
             self.runner.start(self.engine)
-        host = "localhost" if self.options.health is None else self.options.health[0]
         if config.access.required or self.options.health is not None:
-            self.admission = create_admission(self.engine, node, config, host)
+            self.admission = create_admission(self.engine, node, config)
         if self.options.health is not None:
             from dengine._server.health_port import HealthPort  # see `preload`
 
             [port] = await ports.hold(ports.engine_port(config, *self.options.health), one=True)
             ports.ready(stack.enter_context(port))
+            host = self.options.health[0]
             health = HealthPort(node, config, None, self.engine, self.admission, host=host)
             stack.callback(health.close)
             await health.listen(port)
