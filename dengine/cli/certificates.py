@@ -45,7 +45,7 @@ DEFAULT_DIRECTORY = Path("certs")
     type=click.Path(file_okay=False, path_type=Path),
     metavar="DIR",
     help="Directory for the CA and the new files.  [default: certs, or the current "
-    "directory if only that contains a CA, as after `dengine init --secure`]",
+    "directory if only that contains a CA, as after `dengine init`]",
 )
 @click.option(
     "--days",

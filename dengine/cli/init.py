@@ -7,8 +7,11 @@ writing it. `dengine.deploy` generates the files.
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import sys
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple, get_args
 
@@ -16,7 +19,7 @@ import click
 from click.core import ParameterSource
 
 from dengine import config
-from dengine._model.names import ADMIN_TOKEN_FILE, CA
+from dengine._model.names import CA, TOKEN_FILE
 from dengine.config._schema import Strategy
 from dengine.deploy import program
 from dengine.deploy.plan import (
@@ -32,13 +35,15 @@ from dengine.deploy.plan import (
     TARGETS,
     Plan,
 )
-from dengine.deploy.targets import DATA_DIR, Target, targets
+from dengine.deploy.targets import OPS_TOKEN, Target, targets
 from dengine.deploy.templates import write
 
 CERTIFICATE_DAYS = 825
 STRATEGIES = get_args(Strategy)
 DEFAULT = Plan()
 ONLY_FOR = {"image": ("--image", CONTAINERS), "binary": ("--program", (SYSTEMD,))}
+# A line that only a secure configuration has, of a node, Nginx or HAProxy.
+SECURE = re.compile(r"(?mi)^[^#\n]*(certificate( *=| +\S+;)|\brequired *= *true|\bssl crt\b)")
 DESCRIPTIONS = {
     LOCAL: "processes in this terminal",
     SYSTEMD: "systemd services",
@@ -63,7 +68,7 @@ class Choices(NamedTuple):
     etcd_port: int
     image: str
     binary: str
-    secure: bool
+    secure: bool | None
     names: str
 
 
@@ -129,9 +134,11 @@ class Choices(NamedTuple):
     f"executable, or one in {program.SYSTEM_PREFIX} if services cannot read it]",
 )
 @click.option(
-    "--secure",
-    is_flag=True,
-    help="Enable TLS on all ports, with certificates from a private CA, and require access tokens.",
+    "--secure/--insecure",
+    default=None,
+    help="Enable TLS on all ports, with certificates from a private CA, and require access tokens. "
+    "With --insecure, anyone who reaches the ports can read and change all data.  [default: secure "
+    "for other machines, for containers, and when replacing secure files]",
 )
 @click.option(
     "--names",
@@ -147,9 +154,9 @@ class Choices(NamedTuple):
 def init(directory: str, *, yes: bool, force: bool, **options: Any) -> None:
     """Generate configuration and deployment files.
 
-    Writes the files to DIR (default: the current directory) and prints the commands that start the
-    cluster. In a terminal, and without options, it prompts for the main settings. Nodes that share
-    a machine get consecutive port numbers.
+    Writes the files to DIR (default: the current directory) and prints the commands that lead to a
+    first write. In a terminal, and without options, it prompts for the main settings. Nodes that
+    share a machine get consecutive port numbers.
     """
     chosen = Choices(**options)
     source = click.get_current_context().get_parameter_source
@@ -158,6 +165,8 @@ def init(directory: str, *, yes: bool, force: bool, **options: Any) -> None:
         chosen = prompt(chosen)
     plan = make_plan(directory, chosen)
     plan.check(available=not force)
+    if chosen.secure is None:
+        plan = replace(plan, secure=plan.is_exposed or (force and replaces_secure_files(plan)))
     outputs = targets(plan)
     texts = {name: text for target in outputs for name, text in target.files.items()}
     for name, text in texts.items():
@@ -229,10 +238,19 @@ def make_plan(directory: str, chosen: Choices) -> Plan:
         raft_port=chosen.raft_port,
         image=chosen.image,
         program=chosen.binary,
-        secure=chosen.secure,
+        secure=bool(chosen.secure),
         etcd_port=chosen.etcd_port,
         names=split_list(chosen.names),
     )
+
+
+def replaces_secure_files(plan: Plan) -> bool:
+    """Return whether a file that the plan would overwrite has TLS or requires tokens."""
+    for name in (name for target in targets(plan) for name in target.files):
+        with suppress(OSError):
+            if SECURE.search(Path(plan.directory, name).read_text(errors="replace")):
+                return True
+    return False
 
 
 def split_list(text: str) -> tuple[str, ...]:
@@ -283,45 +301,13 @@ def environment_step(plan: Plan) -> dict[str, list[str]]:
     }
     if plan.secure:
         variables[CA] = os.path.abspath(os.path.join(plan.directory, "ca.crt"))
+        variables[TOKEN_FILE] = os.path.abspath(os.path.join(plan.directory, OPS_TOKEN))
     return {
-        "Point the CLI at the nodes; the cluster forms once all of them are running": [
+        "To use the CLI without these options, point it at the nodes": [
             *(f"export {name}={shlex.quote(value)}" for name, value in variables.items()),
             f"{program.shell_command()} status",
         ]
     }
-
-
-def example_command(plan: Plan) -> tuple[str, str] | None:
-    """Return the text before and after `put KEY VALUE` in an example, or None for remote nodes."""
-    first = plan.nodes()[0]
-    if not plan.is_local:
-        return None
-    if {*plan.targets} <= {*CONTAINERS} and (plan.secure or COMPOSE not in plan.targets):
-        return (
-            "docker compose exec n1 dengine"
-            if COMPOSE in plan.targets
-            else f"kubectl exec {plan.name}-1 -- dengine"
-        ), ""
-    if plan.secure:  # an admin token is valid only on its own node
-        directory = os.path.abspath(plan.directory)
-        default = f"{directory}/db" if LOCAL in plan.targets else DATA_DIR
-        data = os.path.abspath(plan.data or default)
-        command = program.shell_command()
-        if SYSTEMD in plan.targets:  # the data directory is private, and sudo has its own PATH
-            command = f"sudo {plan.service_program}"
-        return command, " " + shlex.join(
-            [
-                "--endpoint",
-                first.url,
-                "--ca",
-                f"{directory}/ca.crt",
-                "--token-file",
-                f"{data}/n1/{ADMIN_TOKEN_FILE}",
-            ]
-        )
-    urls = shlex.quote(",".join(node.url for node in plan.nodes()))
-    is_default = first.url == DEFAULT.nodes()[0].url
-    return program.shell_command(), "" if is_default else f" --endpoint {urls}"
 
 
 def print_next_steps(directory: str, plan: Plan, outputs: list[Target], names: list[str]) -> None:
@@ -332,12 +318,6 @@ def print_next_steps(directory: str, plan: Plan, outputs: list[Target], names: l
     else:
         click.echo(f"Wrote {', '.join(names)} into {inside}.")
         steps = {"Change to that directory": [f"cd {shlex.quote(inside)}"], **steps}
-    if around := example_command(plan):
-        command, options = around
-        steps["Try it in another terminal"] = [
-            f"{command} put greeting hello{options}",
-            f"{command} get greeting{options}",
-        ]
     if plan.hosts:
         steps |= environment_step(plan)
     for what, commands in steps.items():

@@ -90,6 +90,11 @@ class Plan:
         return all(LOOPBACK.fullmatch(host) for host, _ in map(self._split, self.hosts))
 
     @property
+    def is_exposed(self) -> bool:
+        """Whether the nodes listen off loopback, as they do in containers."""
+        return not self.is_local or bool({*self.targets} & {*CONTAINERS})
+
+    @property
     def service_program(self) -> str:
         """The executable that the systemd unit runs."""
         return self.program or (for_service() if self.is_local else INSTALLED)

@@ -94,8 +94,7 @@ def installation(program: str, *, is_local: bool) -> Installation:
         package = f"./{WHEEL}"
         checkout = quoted if os.path.isdir(source) else "CHECKOUT"
         before[f"Build a wheel from a checkout of dengine {VERSION}, for the machines' Python"] = [
-            f"make -C {checkout} wheel",
-            f"cp {checkout}/dist/{WHEEL} .",
+            f"make -C {checkout} wheel && cp {checkout}/dist/{WHEEL} ."
         ]
     return Installation(
         before,

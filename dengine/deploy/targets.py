@@ -5,10 +5,21 @@ from __future__ import annotations
 import os
 import re
 import shlex
+from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
+from dengine._model.names import ADMIN_TOKEN_FILE, TOKEN
 from dengine.deploy import program
-from dengine.deploy.plan import COMPOSE, KUBERNETES, LOCAL, NODE_COUNTS, SYSTEMD, Node, Plan
+from dengine.deploy.plan import (
+    COMPOSE,
+    CONTAINERS,
+    KUBERNETES,
+    LOCAL,
+    NODE_COUNTS,
+    SYSTEMD,
+    Node,
+    Plan,
+)
 from dengine.deploy.proxies import PROXY_FILES, proxy
 from dengine.deploy.settings import settings
 from dengine.deploy.templates import render
@@ -18,7 +29,10 @@ if TYPE_CHECKING:
 
 DATA_DIR = "/var/lib/dengine"  # data directory of services and containers
 UNIT = "dengine@.service"
+INSTALL, DEPLOY = "install-dengine.sh", "deploy-dengine.sh"
+FOREGROUND = "Ctrl-C to stop; continue in another terminal, in this directory"
 TLS = "/etc/dengine-tls"  # certificate directory in containers
+OPS_TOKEN = "ops.token"  # for the first token
 SHARED = "node.toml"  # the configuration shared by all Compose containers
 
 
@@ -27,14 +41,16 @@ class Target(NamedTuple):
 
     files: dict[str, str]  # file name -> contents
     steps: dict[str, list[str]]  # instruction -> commands to run in the output directory
-    hosts: dict[str, tuple[str, ...]]  # certificate name -> its hosts, for --secure
+    hosts: dict[str, tuple[str, ...]]  # certificate name -> its hosts, for a secure plan
 
 
 def targets(plan: Plan) -> list[Target]:
-    """Generate the output for each of the plan's targets and proxies."""
+    """Generate the output for the plan's targets and proxies, with the steps to a first write."""
     return [
         *(GENERATORS[target](plan) for target in plan.targets),
+        *([first_token(plan)] if plan.secure else []),
         *(proxy_target(plan, kind) for kind in plan.proxies),
+        first_write(plan),
     ]
 
 
@@ -49,7 +65,7 @@ def local(plan: Plan) -> Target:
         return Target(
             texts,
             {
-                "Start in the foreground (Ctrl-C to stop)": [
+                f"Start in the foreground ({FOREGROUND})": [
                     f"{program.shell_command()} {command} {' '.join(texts)}"
                 ]
             },
@@ -58,11 +74,11 @@ def local(plan: Plan) -> Target:
     texts = node_configs(plan, plan.data or "./db", ".")
     return Target(
         texts,
-        copy_step(plan, texts)
-        | {
+        {
+            "Copy to the machines": copy_commands(plan, texts),
             "Install dengine on each machine and start it there (Ctrl-C to stop)": [
                 "dengine serve --config-path n[1-5].toml"
-            ]
+            ],
         },
         certificate_hosts(plan.nodes()),
     )
@@ -104,6 +120,9 @@ def systemd(plan: Plan) -> Target:
     ]
     written = {
         **texts,
+        INSTALL: script(
+            "Installs and starts the nodes whose files are in this directory.", commands
+        ),
         UNIT: render(
             UNIT,
             program=binary,
@@ -113,29 +132,35 @@ def systemd(plan: Plan) -> Target:
             capabilities="CAP_NET_BIND_SERVICE" if plan.privileged else "",
         ),
     }
-    if plan.is_local:
-        return Target(
-            written,
-            install.before | {"Install and start": commands},
-            certificate_hosts(plan.nodes()),
+    step = {"Install and start the services": [f"sh {INSTALL}"]}
+    if not plan.is_local:
+        hosts = dict.fromkeys(map(ssh_host, plan.nodes()))
+        written[DEPLOY] = script(
+            f"Copies each machine's files to your home directory there, and runs {INSTALL}.",
+            [
+                *copy_commands(plan, texts, UNIT, INSTALL, *install.files),
+                *(f"ssh -t {host} sh {INSTALL}" for host in hosts),
+            ],
         )
-    return Target(
-        written,
-        install.before
-        | copy_step(plan, texts, UNIT, *install.files)
-        | {"Install and start on each machine, in the directory with these files": commands},
-        certificate_hosts(plan.nodes()),
-    )
+        step = {"Install and start the services, with ssh and sudo": [f"sh {DEPLOY}"]}
+    return Target(written, install.before | step, certificate_hosts(plan.nodes()))
 
 
-def copy_step(plan: Plan, texts: Iterable[str], *more: str) -> dict[str, list[str]]:
-    """Return the step that copies each node's files to its machine. `more` is quoted."""
-    return {
-        "Copy to the machines": [
-            " ".join(["scp", name, *more, *certificates(plan, node), shlex.quote(f"{node.host}:")])
-            for name, node in zip(texts, plan.nodes(), strict=True)
-        ]
-    }
+def script(purpose: str, commands: list[str]) -> str:
+    """Return a shell script that shows its commands, and stops at the first failure."""
+    return "\n".join([f"# {purpose}", 'cd "$(dirname "$0")" || exit', "set -ex", *commands, ""])
+
+
+def copy_commands(plan: Plan, texts: Iterable[str], *more: str) -> list[str]:
+    """Return the commands that copy each node's files to its machine. `more` is quoted."""
+    return [
+        " ".join(["scp", name, *more, *certificates(plan, node), shlex.quote(f"{node.host}:")])
+        for name, node in zip(texts, plan.nodes(), strict=True)
+    ]
+
+
+def ssh_host(node: Node) -> str:
+    return node.host.strip("[]")
 
 
 def certificates(plan: Plan, node: Node) -> list[str]:
@@ -278,9 +303,61 @@ def proxy_target(plan: Plan, kind: str) -> Target:
     also = f" and etcd port {etcd}" if etcd else ""
     return Target(
         {PROXY_FILES[kind]: proxy(kind, plan)},
-        {f"Start {kind} on port {port}{also} (Ctrl-C to stop)": [command]},
+        {f"Start {kind} on port {port}{also} ({FOREGROUND})": [command]},
         {},
     )
+
+
+def first_token(plan: Plan) -> Target:
+    """Return the step that uses the admin.token of node 1 to create a token for all nodes."""
+    new = "token new ops --admin"
+    first = plan.nodes()[0]
+    if {*plan.targets} <= {*CONTAINERS}:  # their environment has the options
+        inside = (
+            "docker compose exec -T n1"
+            if COMPOSE in plan.targets
+            else f"kubectl exec {plan.name}-1 --"
+        )
+        command = f"{inside} dengine {new}"
+    else:
+        if SYSTEMD in plan.targets:  # the data directory is private, and sudo has its own PATH
+            binary, data = f"sudo {plan.service_program}", plan.data or DATA_DIR
+        elif plan.is_local:
+            binary, data = (
+                program.shell_command(),
+                os.path.abspath(plan.data) if plan.data else "db",
+            )
+        else:
+            binary, data = "dengine", plan.data or "db"
+        health = first.url_of(first.health_port)
+        token = f"{data}/n1/{ADMIN_TOKEN_FILE}"
+        options = shlex.join(["--health", health, "--ca", "ca.crt", "--token-file", token])
+        command = f"{binary} {new} {options}"
+        if not plan.is_local:
+            command = shlex.join(["ssh", ssh_host(first), command])
+    return Target({}, {"Create an admin token": [f"(umask 077; {command} > {OPS_TOKEN})"]}, {})
+
+
+def first_write(plan: Plan) -> Target:
+    """Return the step that writes and reads a key, through the proxy or Service if there is one."""
+    nodes = plan.nodes()
+    urls = ",".join(node.url for node in nodes)
+    if plan.proxies:
+        urls = replace(nodes[0], host="127.0.0.1").url_of(plan.proxy_ports(plan.proxies[0])[0])
+    if plan.targets == (KUBERNETES,):
+        before = f"kubectl exec {plan.name}-1 -- dengine"
+        after = f" --endpoint {replace(nodes[0], host=plan.name).url}"
+        if plan.secure:  # the token is piped in, since the arguments of `exec` are logged
+            before = f"kubectl exec -i {plan.name}-1 -- sh -c '{TOKEN}=$(cat) dengine"
+            after += f"' < {OPS_TOKEN}"
+    else:
+        before = program.shell_command()
+        is_default = not plan.proxies and nodes[0].url == Plan().nodes()[0].url
+        after = "" if is_default else f" --endpoint {shlex.quote(urls)}"
+        if plan.secure:
+            after += f" --ca ca.crt --token-file {OPS_TOKEN}"
+    commands = [f"{before} put greeting hello{after}", f"{before} get greeting{after}"]
+    return Target({}, {"Try it": commands}, {})
 
 
 GENERATORS: dict[str, Callable[[Plan], Target]] = {

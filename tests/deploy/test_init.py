@@ -62,7 +62,7 @@ def test_printed_commands_start_three_nodes(tmp_path: Path, more: list[object]) 
         )
         output = [
             subprocess.run(
-                each,
+                f"{change_directory} && {each}",
                 shell=True,
                 cwd=tmp_path,
                 text=True,
@@ -72,7 +72,8 @@ def test_printed_commands_start_three_nodes(tmp_path: Path, more: list[object]) 
             )
             for each in checks
         ]
-    assert [done.stdout for done in output] == ["1\n", "hello"], output
+    assert [done.returncode for done in output] == [0] * (3 if more else 2), output
+    assert output[-1].stdout == "hello"
     assert sorted(path.name for path in (tmp_path / "my nodes" / "db").iterdir()) == [
         "n1",
         "n2",
@@ -167,8 +168,8 @@ def test_systemd_analyze_accepts_the_unit(tmp_path: Path) -> None:
 def test_admin_token_of_a_service_is_read_with_sudo(tmp_path: Path, flags: list[str]) -> None:
     output = run_init(tmp_path, "--for", "systemd", "--secure", "--force", *flags)
     (binary,) = re.findall(r"ExecStart=(\S+)", (tmp_path / "dengine@.service").read_text())
-    readers = [each.split()[:3] for each in printed_commands(output) if "admin.token" in each]
-    assert readers == [["sudo", binary, "put"], ["sudo", binary, "get"]]
+    readers = [each.split()[2:5] for each in printed_commands(output) if "admin.token" in each]
+    assert readers == [["sudo", binary, "token"]]
 
 
 def test_service_program_must_be_world_accessible(tmp_path: Path) -> None:
@@ -194,7 +195,7 @@ def arguments(output: list[str], folder: Path) -> list[str]:
 
 @pytest.mark.long
 def test_kubernetes_pods_form_a_cluster(tmp_path: Path) -> None:
-    run_init(tmp_path, "--for", "kubernetes", "--name", "shop")
+    run_init(tmp_path, "--for", "kubernetes", "--name", "shop", "--insecure")
     parts: dict[str, Any] = {
         f"{part['kind']} {part['metadata']['name']}": part
         for part in yaml.safe_load_all((tmp_path / "kubernetes.yaml").read_text())
@@ -255,7 +256,7 @@ def test_pod_serves_until_it_has_left_the_service(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_compose_service_passes_its_health_check(tmp_path: Path) -> None:
-    run_init(tmp_path, "--for", "compose", "--force")
+    run_init(tmp_path, "--for", "compose", "--force", "--insecure")
     project = yaml.safe_load((tmp_path / "compose.yaml").read_text())
     assert {*project["services"]} == {*project["volumes"]} == {"n1", "n2", "n3"}
     service = project["services"]["n2"]
@@ -549,7 +550,7 @@ def test_only_unusable_certificates_are_replaced(tmp_path: Path) -> None:
     def contents() -> dict[str, bytes]:
         return {path.name: path.read_bytes() for path in tmp_path.iterdir()}
 
-    run_init(tmp_path, "--hosts", "a,typo,c")
+    run_init(tmp_path, "--hosts", "a,typo,c", "--insecure")
     before = contents()
     assert init(tmp_path, "--hosts", "a,typo,c", "--secure").exit_code == 2
     assert contents() == before
@@ -561,7 +562,7 @@ def test_only_unusable_certificates_are_replaced(tmp_path: Path) -> None:
     assert {
         name
         for name, text in contents().items()
-        if text != before.get(name) and not name.endswith(".toml")
+        if text != before.get(name) and not name.endswith((".toml", ".sh"))
     } == {"n2.crt", "n2.key", "n3.crt", "n3.key"}
 
 
@@ -596,7 +597,7 @@ def test_containers_publish_the_etcd_port(tmp_path):
 @pytest.mark.parametrize(
     ("target", "addresses"),
     [
-        ("compose", "http://127.0.0.1:2379, http://127.0.0.1:2380, http://127.0.0.1:2381"),
+        ("compose", "https://127.0.0.1:2379, https://127.0.0.1:2380, https://127.0.0.1:2381"),
         ("kubernetes", "dengine.NAMESPACE.svc"),
     ],
 )

@@ -1,4 +1,4 @@
-"""Tests for `dengine init --secure` that run nodes and proxies from the generated files.
+"""Tests for the secure files of `dengine init`, which run nodes and proxies from them.
 
 Containers are simulated: each is a process with a directory as its file system. The proxies are
 real.
@@ -27,8 +27,10 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
 import dengine
+from dengine._node import ports as node_ports
 from dengine._security import ca
 from dengine._security.ca import CertSpec, is_usable, write_certificates
+from dengine.config import load
 from dengine.deploy import plan
 from dengine.deploy.proxies import PROXY_FILES
 from tests.security.test_certificates import new_ca, pem
@@ -66,6 +68,99 @@ def trusting(folder: Path, *ports: int) -> Iterator[None]:
     finally:
         for port in ports:
             del CONTEXTS[port]
+
+
+# ------------------------------------------------------------------------------ defaults
+@pytest.mark.parametrize(
+    ("flags", "file", "is_exposed"),
+    [
+        ("--hosts a,b,c", "n1.toml", True),
+        ("--hosts a --for local", "n1.toml", True),
+        ("--for compose", "node.toml", True),
+        ("--for kubernetes", "node.toml", True),
+        ("--for local", "n1.toml", False),
+        ("--for systemd --hosts 127.0.0.11", "n1.toml", False),
+    ],
+)
+@pytest.mark.parametrize("choice", [[], ["--insecure"]], ids=["default", "insecure"])
+def test_only_loopback_is_open_by_default(
+    tmp_path: Path, flags: str, file: str, is_exposed: bool, choice: list[str]
+) -> None:
+    run_init(tmp_path, *flags.split(), *choice, "--force")
+    if "kubernetes" in flags:
+        settings, *_ = yaml.safe_load_all((tmp_path / "kubernetes.yaml").read_text())
+        (tmp_path / file).write_text(settings["data"][file])
+    node = load(tmp_path / file, {"cluster.node_id": 1})
+    assert node.access.required == bool(node.tls.certificate) == (is_exposed and not choice)
+    assert node.access.trusted_network == (is_exposed and bool(choice))
+    node_ports.check_protection(node)
+
+
+@pytest.mark.parametrize("kept", ["n2.toml", "nginx.conf", "haproxy.cfg"])
+def test_force_opens_secure_files_only_on_request(tmp_path: Path, kept: str) -> None:
+    flags = ["--force", "--proxy", "nginx", "--proxy", "haproxy"]
+    run_init(tmp_path, "--secure", *flags)
+    for path in [*tmp_path.iterdir()]:
+        if path.name != kept:
+            path.unlink()
+    for choice, is_secure in (([], True), (["--insecure"], False), ([], False)):
+        run_init(tmp_path, *choice, *flags)
+        assert load(tmp_path / "n1.toml").access.required == is_secure
+
+
+@pytest.mark.parametrize(
+    ("flags", "endpoint"),
+    [
+        ("--hosts a,b,c,d,e --proxy nginx", "https://127.0.0.1:8080"),
+        ("--for systemd --secure --proxy haproxy", "https://127.0.0.1:8090"),
+        ("--for compose --proxy nginx", "https://127.0.0.1:8080"),
+        ("--for kubernetes", "https://dengine:8081"),
+    ],
+)
+def test_five_commands_lead_to_a_write_through_the_proxy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, flags: str, endpoint: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    commands = printed_commands(run_init(Path("."), *flags.split(), "--force"))
+    assert any(f"put greeting hello --endpoint {endpoint}" in each for each in commands[:5])
+
+
+def shell(command: str, folder: Path, programs: dict[str, str], environment: dict[str, str]) -> str:
+    """Run a printed command, with shell scripts in place of some programs."""
+    (folder / "bin").mkdir(exist_ok=True)
+    for name, text in programs.items():
+        (folder / "bin" / name).write_text(f"#!/bin/sh\n{text}\n")
+        (folder / "bin" / name).chmod(0o755)
+    done = subprocess.run(
+        command,
+        shell=True,
+        cwd=folder,
+        env={**environment, "PATH": f"{folder}/bin:{os.environ['PATH']}"},
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=2 * WAIT_S,
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def test_script_gives_each_machine_its_own_files_and_starts_its_nodes(tmp_path: Path) -> None:
+    """Each machine is a directory, and its sudo only records the commands."""
+    output = run_init(tmp_path, "--hosts", "a:7001,a:7002,b", "--program", "/usr/bin/dengine")
+    machines = {
+        "scp": "for to; do :; done; d=${to%:}; mkdir -p $d; while [ $2 ]; do cp $1 $d; shift; done",
+        "ssh": '[ $1 != -t ] || shift; cd $1; shift; exec sh -c "$*"',
+        "sudo": 'echo "$*" >> commands',
+    }
+    for command in printed_commands(output)[1:3]:
+        shell(command, tmp_path, machines, {})
+    for host, nodes in (("a", ["n1", "n2"]), ("b", ["n3"])):
+        assert sorted(path.stem for path in (tmp_path / host).glob("*.key")) == nodes
+        commands = (tmp_path / host / "commands").read_text()
+        assert re.findall(r"enable --now dengine@(\w+)", commands) == nodes
+        assert ("token new ops --admin --health https://a:10001 " in commands) == (host == "a")
+    assert (tmp_path / "ops.token").stat().st_mode & 0o777 == 0o600
 
 
 # ------------------------------------------------------------------------------ containers
@@ -171,7 +266,7 @@ def test_documented_restore_procedure(
     with dengine.open(tmp_path / "old") as store:
         store.put("greeting", "hello")
         backup = Path(store.snapshot()).read_bytes()
-    output = run_init(tmp_path, "--for", platform, "--secure", "--force")
+    output = run_init(tmp_path, "--for", platform, "--force")
     nodes, serve = create_containers(tmp_path, output, [free_ports(3) for _ in range(3)])
     manual = (ROOT / "docs" / "backup.md").read_text()
     steps = re.findall(rf"(?m)^{tool} exec .*? dengine (.+?)( < \S+)?$", manual)
@@ -198,6 +293,29 @@ def test_documented_restore_procedure(
             lambda: request(nodes[2].health, "GET", "/ready").status == 200,
             WAIT_S,
         )
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("platform", "create"), [("compose", services), ("kubernetes", pods)])
+def test_printed_commands_write_to_containers(platform: str, create: Any, tmp_path: Path) -> None:
+    """The commands run in the first container, and the second stands for the Service."""
+    output = run_init(tmp_path, "--for", platform, "--force")
+    nodes, serve = create(tmp_path, output, [free_ports(3) for _ in range(3)])
+    programs = {
+        "docker": 'shift 4; exec "$@"',
+        "kubectl": 'until [ $1 = -- ]; do shift; done; shift; exec "$@"',
+        "dengine": f'exec {shlex.quote(sys.executable)} -m dengine "$@"',
+    }
+    with ExitStack() as stack:
+        stack.enter_context(trusting(tmp_path, *(node.health for node in nodes)))
+        for node in nodes:
+            stack.enter_context(process(node.command(serve), node.root, node.environment))
+        for port in (node.health for node in nodes):
+            eventually("ready", lambda p=port: request(p, "GET", "/ready").status == 200, WAIT_S)
+        for command in printed_commands(output)[-3:]:
+            local = re.sub(r"https://[^ ']+", f"https://127.0.0.1:{nodes[1].http}", command)
+            printed = shell(local, tmp_path, programs, nodes[0].environment)
+    assert printed == "hello"
 
 
 # ------------------------------------------------------------------------------ proxies
@@ -275,6 +393,28 @@ def test_proxy_in_front_of_a_secured_node(name: str, secured: tuple[Path, dict[s
         body = json.dumps({"key": "ZQ==", "value": base64.b64encode(large).decode()}).encode()
         assert request(etcd, "POST", "/v3/kv/put", body, login).status == 200
         assert client.get("e") == large
+
+
+@proxies
+def test_printed_commands_write_through_the_proxy(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    http, health, raft, front = free_ports(4)
+    monkeypatch.setattr(plan.Plan, "proxy_ports", lambda *_: (front, 0))
+    flags = ["--port", http, "--health-port", health, "--raft-port", raft, "--proxy", name]
+    output = run_init(tmp_path, "--secure", "--nodes", 1, *flags)
+    _, start, token, _, put, get = printed_commands(output)
+    (tmp_path / "logs").mkdir()
+    with (
+        trusting(tmp_path, health, front),
+        running_node(f"exec {start}", tmp_path, health),
+        proxy(name, tmp_path, front),
+    ):
+        printed = [
+            shell(each, tmp_path, {}, {"PYTHONPATH": str(ROOT)}) for each in (token, put, get)
+        ]
+    assert f":{front} " in put
+    assert printed[-1] == "hello"
 
 
 @proxies

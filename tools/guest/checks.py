@@ -34,16 +34,16 @@ class Cluster:
     directory: str = ""
     token: str = ""
 
-    def init(self, target: str, new_token: str) -> str:
+    def init(self, target: str) -> str:
         """Run the commands that `dengine init` prints. The last one reads the greeting."""
-        options = f"--for {target} --secure" if self.secure else f"--for {target}"
+        options = f"--for {target} {'--secure' if self.secure else '--insecure'}"
         printed = self.guest.run(f"cd && dengine init {target}-{self.scheme} {options}")
         commands = re.findall(r"(?m)^    (.+)", printed)
         outputs = [self.guest.run(command) for command in commands]
         assert outputs[-1] == "hello", outputs
         self.directory = self.guest.run("pwd")
         if self.secure:
-            self.token = self.guest.run(new_token)
+            self.token = self.guest.run("cat ops.token")
         return f"{len(commands)} commands ran as printed"
 
     @property
@@ -95,11 +95,7 @@ class Cluster:
 
 
 def services(cluster: Cluster) -> str:
-    return cluster.init(
-        "systemd",
-        "sudo /opt/dengine/bin/dengine token new guest --admin --health https://127.0.0.1:10001 "
-        "--ca ca.crt --token-file /var/lib/dengine/n1/admin.token",
-    )
+    return cluster.init("systemd")
 
 
 def readiness(cluster: Cluster) -> str:
@@ -218,7 +214,7 @@ def stop_single(guest: Guest) -> None:
 
 
 def containers(cluster: Cluster) -> str:
-    return cluster.init("compose", "docker compose exec n1 dengine token new guest --admin")
+    return cluster.init("compose")
 
 
 def inspect(node: int, field: str) -> str:

@@ -13,7 +13,7 @@ ip address add $host/24 dev cni0
 ip route add 10.96.0.0/24 dev cni0
 cat > /etc/cni/net.d/pods.conf <<END
 {"cniVersion": "1.0.0", "name": "pods", "type": "bridge", "isDefaultGateway": true,
- "ipam": {"type": "host-local", "subnet": "10.244.0.0/24"}}
+ "hairpinMode": true, "ipam": {"type": "host-local", "subnet": "10.244.0.0/24"}}
 END
 
 cat > /etc/containerd/config.toml <<END
