@@ -35,7 +35,7 @@ from dengine.cli.arguments import DENIED, SECONDS, is_denied
 from dengine.cli.attach import attached, directory_option, load_if_closed
 from dengine.cli.clusters import in_one_cluster
 from dengine.cli.directory import signals_raise, writable
-from dengine.cli.output import discard_output, print_error
+from dengine.cli.output import discard_output, make_private_if_file, print_error
 from dengine.cli.paths import is_shared, require_data_directory
 from dengine.cli.progress import Bar
 from dengine.cli.snapshot import request_snapshot
@@ -115,6 +115,7 @@ def to_output(source: str, timeout: float) -> None:
         raise click.UsageError(
             "-: cannot write a backup to a terminal; redirect the output with > FILE or | PROGRAM."
         )
+    make_private_if_file()
     out = sys.stdout.buffer
     total = 0
     for chunk in chunks_of(source, timeout):

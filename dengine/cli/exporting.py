@@ -16,7 +16,13 @@ from dengine import errors
 from dengine.cli.arguments import TextCommand, bytes_of, ignored_prefix_option
 from dengine.cli.attach import Access
 from dengine.cli.kv import client_options, open_reader
-from dengine.cli.output import discard_output, print_error, standard_output, without_advice
+from dengine.cli.output import (
+    discard_output,
+    make_private_if_file,
+    print_error,
+    standard_output,
+    without_advice,
+)
 from dengine.cli.progress import Bar
 from dengine.client import Client
 from dengine.client._commands.kv import Request
@@ -135,6 +141,7 @@ def write(chunks: Iterable[bytes]) -> bool:
     killed export is invalid JSON, which `dengine import` reports.
     """
     output = standard_output()
+    make_private_if_file()
     held = b""
     with Bar("export", None, hidden=output.isatty()) as bar:
         for chunk in filter(None, chunks):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import errno
 import os
+import stat
 import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, BinaryIO
@@ -30,6 +31,28 @@ def standard_output() -> BinaryIO:
     if "stdout" in stdio.closed:
         raise OSError(errno.EBADF, "standard output is closed")
     return sys.stdout.buffer
+
+
+def make_private_if_file() -> None:
+    """Call before printing secrets. If stdout is a file that everyone can read, make it private.
+
+    A file that only a group can read was set up that way on purpose, and keeps its mode.
+    """
+    if sys.platform == "win32":
+        return
+    try:
+        fd = sys.stdout.fileno()
+        mode = os.fstat(fd).st_mode
+    except (OSError, ValueError, AttributeError):  # it is closed, or has no descriptor
+        return
+    if stat.S_ISREG(mode) and mode & stat.S_IROTH:
+        try:
+            os.fchmod(fd, mode & stat.S_IRWXU)
+        except OSError as error:  # it has another owner, or its file system has no modes
+            print_error(
+                "warning: everyone can read the output file, and its mode cannot be changed: "
+                f"{error.strerror}; move it to a private directory"
+            )
 
 
 def console(*, wide: bool = False) -> Console:

@@ -19,7 +19,7 @@ from dengine._security.tokens import OPERATOR_NAME, PERMISSIONS, check_name, has
 from dengine.cli.admin import changing, health_options, open_response
 from dengine.cli.arguments import Group, bytes_of
 from dengine.cli.clusters import in_one_cluster
-from dengine.cli.output import console
+from dengine.cli.output import console, make_private_if_file
 from dengine.client._auth import load_credentials
 
 if TYPE_CHECKING:
@@ -94,6 +94,7 @@ def new(
     if common_name:
         click.echo(f"clients with a certificate for {common_name} now authenticate as {name}")
     else:
+        make_private_if_file()
         click.echo(secret)
 
 
