@@ -61,11 +61,18 @@ URL = re.compile(r"\w+://.*|(\[[^/]+\]|[^/:]*):[0-9]+(/.*)?")
     type=SECONDS,
     help="Time to wait for each response from the node.",
 )
-def backup(source: str, file: str | None, directory: str | None, timeout: float) -> None:
+@click.option(
+    "--allow-stale",
+    is_flag=True,
+    help="If no node can confirm that it has all acknowledged writes, use the newest.",
+)
+def backup(
+    source: str, file: str | None, directory: str | None, timeout: float, *, allow_stale: bool
+) -> None:
     """Save a backup of a node to FILE.
 
     URL is the health endpoint of a running node. Of several, the first that has all acknowledged
-    writes is used. If none can confirm that, the newest is used, with a warning.
+    writes is used. If none can confirm that, the command exits with status 3.
 
     DIR, or --dir, is the data directory of a store that is closed, open with shared=True, or served
     by `dengine serve`. FILE appears only after the backup has been synced to disk and verified. If
@@ -79,7 +86,7 @@ def backup(source: str, file: str | None, directory: str | None, timeout: float)
         raise click.UsageError("Missing argument 'FILE'.")
     require_source(source)
     if file == "-":
-        to_output(source, timeout)
+        to_output(source, timeout, allow_stale)
         return
     file = user_path(file, "backup")
     if os.path.isdir(file):
@@ -90,7 +97,7 @@ def backup(source: str, file: str | None, directory: str | None, timeout: float)
     if os.path.lexists(file):
         raise errors.StorageError(f"{file} exists; choose another file name")
     with signals_raise():
-        save(source, file, timeout)
+        save(source, file, timeout, allow_stale)
 
 
 def require_source(source: str) -> None:
@@ -110,7 +117,7 @@ def require_source(source: str) -> None:
     )
 
 
-def to_output(source: str, timeout: float) -> None:
+def to_output(source: str, timeout: float, allow_stale: bool) -> None:
     if "stdout" in stdio.closed or sys.stdout.isatty():
         raise click.UsageError(
             "-: cannot write a backup to a terminal; redirect the output with > FILE or | PROGRAM."
@@ -118,7 +125,7 @@ def to_output(source: str, timeout: float) -> None:
     make_private_if_file()
     out = sys.stdout.buffer
     total = 0
-    for chunk in chunks_of(source, timeout):
+    for chunk in chunks_of(source, timeout, allow_stale):
         try:
             out.write(chunk)
             out.flush()
@@ -132,17 +139,17 @@ def to_output(source: str, timeout: float) -> None:
     click.echo(f"standard output: {total} bytes", err=True)
 
 
-def save(source: str, file: str, timeout: float) -> None:
+def save(source: str, file: str, timeout: float, allow_stale: bool) -> None:
     new = ""
     try:
         where, name = os.path.split(os.path.abspath(file))
         fd, new = tempfile.mkstemp(".new", name + ".", where)
         os.close(fd)
         if os.path.isdir(source):
-            from_directory(source, new)
+            from_directory(source, new, allow_stale)
         else:
             with open(new, "wb") as out:
-                out.writelines(download(source, timeout))
+                out.writelines(download(source, timeout, allow_stale))
         with open(new, "rb") as written:
             fsync(written.fileno())
         with Bar("verify", os.path.getsize(new)) as bar:
@@ -188,23 +195,23 @@ def save_if_closed(directory: str, scratch: str) -> str | None:
     return os.path.join(scratch, *os.listdir(scratch))
 
 
-def from_directory(directory: str, new: str) -> None:
+def from_directory(directory: str, new: str, allow_stale: bool) -> None:
     with tempfile.TemporaryDirectory(".new", "snapshot.", os.path.dirname(new)) as scratch:
         if saved := save_if_closed(directory, scratch):
             os.replace(saved, new)
             return
-    with open_snapshot(directory) as snapshot, open(new, "wb") as out:
+    with open_snapshot(directory, allow_stale) as snapshot, open(new, "wb") as out:
         shutil.copyfileobj(snapshot, out, CHUNK_BYTES)
 
 
-def open_snapshot(directory: str) -> BinaryIO:
+def open_snapshot(directory: str, allow_stale: bool) -> BinaryIO:
     """Take a snapshot and open it. Others can open the directory while the file is copied."""
     if is_shared(directory):
         with attached(directory) as shared:
             try:
                 shared.count(limit=1)  # a linearizable read makes the node catch up
             except errors.UnavailableError:
-                warn_stale(directory)
+                report_stale(directory, allow_stale)
             return open(shared.snapshot(), "rb")
     with open_store(directory) as (data_dir, store):
         saving = SnapshotRequest(store._driver)
@@ -244,23 +251,23 @@ def open_store(directory: str) -> Iterator[tuple[Directory, LocalStore]]:
             control.close(driver)
 
 
-def chunks_of(source: str, timeout: float) -> Iterator[bytes]:
+def chunks_of(source: str, timeout: float, allow_stale: bool) -> Iterator[bytes]:
     if not os.path.isdir(source):
-        yield from download(source, timeout)
+        yield from download(source, timeout, allow_stale)
         return
     opened = None
     # Without space for a temporary file, take the snapshot in the store's own directory.
     with suppress(OSError, errors.StorageError), tempfile.TemporaryDirectory() as scratch:
         if saved := save_if_closed(source, scratch):
             opened = open(saved, "rb")  # noqa: SIM115
-    with opened or open_snapshot(source) as file:
+    with opened or open_snapshot(source, allow_stale) as file:
         while chunk := file.read(CHUNK_BYTES):
             yield chunk
 
 
-def download(source: str, timeout: float) -> Iterator[bytes]:
+def download(source: str, timeout: float, allow_stale: bool) -> Iterator[bytes]:
     """Make one of the nodes take a snapshot, then yield the file in chunks."""
-    url, index = take_snapshot(in_one_cluster(source, timeout), timeout)
+    url, index = take_snapshot(in_one_cluster(source, timeout), timeout, allow_stale)
     with open_response(f"{url}/admin/snapshot", timeout) as response:
         left = size = int(response.headers.get("Content-Length", 0))
         with Bar("backup", size) as bar:
@@ -281,10 +288,10 @@ def download(source: str, timeout: float) -> Iterator[bytes]:
         )
 
 
-def take_snapshot(urls: list[str], timeout: float) -> tuple[str, int]:
+def take_snapshot(urls: list[str], timeout: float, allow_stale: bool) -> tuple[str, int]:
     """Ask for snapshots until one has all acknowledged writes, and return its URL and last index.
 
-    Otherwise return the newest one. That is no failure, as the quorum may be lost for good.
+    Otherwise return the newest one with `allow_stale`, or raise UnavailableError.
     """
     stale: dict[tuple[str, int], int] = {}  # the revision of each
     for url in urls:
@@ -302,16 +309,19 @@ def take_snapshot(urls: list[str], timeout: float) -> tuple[str, int]:
             return url, info["snapshot"]
         stale[url, info["snapshot"]] = info["revision"]
     url, index = max(stale, key=lambda taken: stale[taken])
-    warn_stale(url)
+    report_stale(url, allow_stale)
     return url, index
 
 
-def warn_stale(source: str) -> None:
-    print_error(
-        f"warning: the backup may be stale, because the node at {source} has no leader or "
-        "cannot catch up with it; see `dengine status`, and list the health ports of all "
-        "nodes, separated by commas"
-    )
+def report_stale(source: str, allow_stale: bool) -> None:
+    """Raise UnavailableError, or only warn with `allow_stale`."""
+    why = f"the node at {source} has no leader or cannot catch up with it"
+    if not allow_stale:
+        raise errors.UnavailableError(
+            f"no backup was taken, because {why}; list the health ports of all nodes, separated "
+            "by commas, or pass --allow-stale to accept a backup that may lack the latest writes"
+        ) from None
+    print_error(f"warning: the backup may be stale, because {why}")
 
 
 election_timeout_option = click.option(

@@ -46,7 +46,7 @@ with cluster:
         eventually("a write", lambda: cluster.put(2, f"k{n}", "v" * 500_000).status == 200, 20)
     assert cluster.health(1)["keys"] < 80
     alone = dengine("backup", urls[0], root / "alone")
-    assert alone.exit_code or "may be stale" in alone.stderr, alone.output
+    assert (alone.exit_code, (root / "alone").exists()) == (3, False), alone.output
     assert "80 keys" in dengine("backup", ",".join(urls), root / "any").stdout
 """
 
@@ -129,10 +129,10 @@ def test_backup_of_a_running_cluster(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_backup_avoids_unusable_nodes_and_warns_if_it_may_be_stale(tmp_path: Path) -> None:
-    def back_up(source: object) -> str:
+def test_backup_avoids_unusable_nodes_and_is_stale_only_on_request(tmp_path: Path) -> None:
+    def back_up(source: object, *options: str) -> str:
         (tmp_path / "file").unlink(missing_ok=True)
-        done = run("backup", source, tmp_path / "file")
+        done = run("backup", source, tmp_path / "file", *options)
         assert done.exit_code == 0, done.output
         return done.output
 
@@ -149,7 +149,11 @@ def test_backup_avoids_unusable_nodes_and_warns_if_it_may_be_stale(tmp_path: Pat
         assert ("2 keys" in output, "stale" in output) == (True, False)
         cluster.terminate(3)
         for source in (f"{one},{two},{three}", cluster.nodes[2].data):  # without a quorum
-            output = back_up(source)
+            for target in (tmp_path / "refused", "-"):
+                refused = run("backup", source, target, status=3)
+                assert (refused.stdout, "--allow-stale" in refused.stderr) == ("", True)
+            assert not [*tmp_path.glob("refused*"), *tmp_path.glob("*.new")]
+            output = back_up(source, "--allow-stale")
             assert ("2 keys" in output, "may be stale" in output) == (True, True)
     assert run("backup", f"{one},{two}", tmp_path / "none").exit_code == 3
 
@@ -215,7 +219,7 @@ def test_backup_and_restore_through_a_pipe(directory: Path, tmp_path: Path) -> N
 def test_store_opens_while_its_backup_is_being_copied(directory: Path) -> None:
     with dengine.open(directory) as store:  # so that most of it is read after its removal
         store["k1"] = os.urandom(12 << 20)
-    chunks = backup.chunks_of(str(directory), 60)
+    chunks = backup.chunks_of(str(directory), 60, allow_stale=False)
     first = next(chunks)
     with dengine.open(directory, lock_timeout=0) as store:
         for _ in range(3):  # removes the snapshot that is being copied
@@ -312,9 +316,9 @@ def test_mistyped_paths_are_explained(directory: Path, tmp_path: Path) -> None:
 def test_backup_keeps_a_target_created_meanwhile_and_cleans_up_on_sigterm(
     directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def write_and_save(source: str, new: str) -> None:
+    def write_and_save(source: str, new: str, allow_stale: bool) -> None:
         (tmp_path / "file").write_text("precious")
-        from_directory(source, new)
+        from_directory(source, new, allow_stale)
 
     from_directory = backup.from_directory
     monkeypatch.setattr(backup, "from_directory", write_and_save)

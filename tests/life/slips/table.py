@@ -287,9 +287,11 @@ def backup_twice(site):
 
 @slip
 def backup_wrong_node(site):
-    """A node without a leader gives a backup with a warning."""
+    """A node without a leader gives a backup only with --allow-stale."""
     site.down(1, 2)
-    site.run("backup", site.ports(3), site.new_path(), says="may be stale")
+    file = site.new_path()
+    site.run("backup", site.ports(3), file, status=3, says="--allow-stale")
+    site.run("backup", site.ports(3), file, "--allow-stale", says="may be stale")
     site.up(1, 2)
 
 
