@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 
 from dengine import errors
 from dengine.cli.admin import open_response, urls_of
-from dengine.cli.output import print_error
 
 if TYPE_CHECKING:
     from dengine.cli.responses import Status
@@ -19,28 +18,20 @@ IDENTIFY_S = 1.0  # a healthy node responds at once
 
 
 def in_one_cluster(health: str, timeout: float) -> list[str]:
-    """Return the URLs of a list, without those in another cluster than most of its nodes."""
+    """Return the URLs of a list. Raise ConfigError if its nodes belong to different clusters."""
     urls = urls_of(health)
     if len(urls) < 2:
         return urls
     with ThreadPoolExecutor(len(urls)) as pool:
         nodes = dict(pool.map(lambda url: (url, status_at(url, min(timeout, IDENTIFY_S))), urls))
     clusters = by_cluster({url: node for url, node in nodes.items() if node.get("formed")})
-    silent = sum(not node for node in nodes.values())
-
-    def size(cluster: list[str]) -> tuple[int, bool, int]:
-        """In a tie, having a leader counts, and then the silent addresses of missing members."""
-        has_leader = any(nodes[url].get("ready") for url in cluster)
-        return len(cluster), has_leader, min(silent, len(nodes[cluster[0]].get("unreached", ())))
-
-    clusters.sort(key=size, reverse=True)
-    others = [url for cluster in clusters[1:] for url in cluster]
-    if others:
-        print_error(
-            f"warning: these addresses belong to different clusters; using that of "
-            f"{', '.join(clusters[0])}, and not {', '.join(others)}"
+    if len(clusters) > 1:
+        groups = " and ".join(",".join(cluster) for cluster in clusters)
+        raise errors.ConfigError(
+            f"{groups} belong to different clusters: nothing was changed; list the addresses of "
+            "only one of them"
         )
-    return [url for url in urls if url not in others]
+    return urls
 
 
 def by_cluster(nodes: Mapping[str, Status]) -> list[list[str]]:

@@ -9,6 +9,7 @@ import click
 from dengine import errors
 from dengine.cli.admin import open_response, url_of
 from dengine.cli.arguments import SECONDS
+from dengine.cli.clusters import in_one_cluster
 
 HEALTH = "127.0.0.1:10001"
 FIELDS = ("node_id", "snapshot", "revision", "up_to_date")
@@ -37,7 +38,7 @@ def snapshot(health: str, timeout: float) -> None:
 
     The snapshot stays in the node's data directory. Use `dengine backup` to save one to a file.
     """
-    info = request_snapshot(health, timeout)
+    info = request_snapshot(",".join(in_one_cluster(health, timeout)), timeout)
     which = f"entry {info['snapshot']}, revision {info['revision']} or later"
     click.echo(f"node {info['node_id']} has a snapshot of {which}")
 

@@ -120,15 +120,16 @@ def remove_old_copy(site):
 
 @slip
 def remove_other_cluster(site, other):
-    """The other cluster's leader in --health is left out, with a warning."""
+    """Commands refuse a --health that includes the other cluster's leader."""
     health = f"{other.ports(other.wait_leader())},{site.ports()}"
     assert "2 leaders" in site.run("status", "--health", health, says="different clusters")
-    site.run("token", "list", "--health", health, says="different clusters")
-    site.run("upgrade", "--health", health, says="different clusters")
+    site.run("token", "list", "--health", health, status=2, says="different clusters")
+    site.run("upgrade", "--health", health, status=2, says="different clusters")
     site.lead(2)
     site.down(3)
     health = f"{other.ports(other.wait_leader())},{site.ports(2, 3)}"
-    site.run("member", "remove", 3, "--health", health, says="different clusters")
+    site.run("member", "remove", 3, "--health", health, status=2, says="different clusters")
+    site.member("remove", 3)
     site.add(3)
 
 
@@ -303,10 +304,10 @@ def backup_old_copy(site):
 
 @slip
 def backup_other_cluster(site, other):
-    """The cluster with the most nodes is saved, with a warning."""
+    """Neither cluster is saved."""
     site.write(1)
     health = f"{other.ports(1)},{site.ports(2, 3)}"
-    assert "4 keys" in site.run("backup", health, site.new_path(), says="different clusters")
+    site.run("backup", health, site.new_path(), status=2, says="different clusters")
 
 
 @slip
@@ -361,7 +362,7 @@ def restore_old_copy(site):
 
 @slip
 def restore_forgotten_node(site):
-    """Commands prefer the restored node, and an empty node that met the old one stops nobody."""
+    """Commands refuse to choose, and an empty node that met the old one stops nobody."""
     file = site.backup()
     site.down(3)
     site.empty(1, 2)
@@ -370,7 +371,7 @@ def restore_forgotten_node(site):
     site.write(1)
     site.up(2, 3)
     site.logs(2, "this directory is empty")
-    site.run("member", "list", "--health", site.ports(3, 2, 1), says="different clusters")
+    site.run("member", "list", "--health", site.ports(3, 2, 1), status=2, says="different clusters")
     site.down(1, 3)
     site.up(1)
     site.write(1)
