@@ -6,7 +6,7 @@ import json
 import os
 import signal
 from collections.abc import Generator, Iterable
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -42,20 +42,32 @@ HAS_MACHINES = Request(
 @click.command(cls=TextCommand)
 @click.argument("prefix", default="")
 @ignored_prefix_option
+@click.option(
+    "--keys-only",
+    is_flag=True,
+    help="Export the keys and values of a store that also has state machines.",
+)
 @client_options(
     "Time to wait for the first key, and for each further part of the response.", Access.SCAN
 )
-def export(prefix: str, endpoint: str | Store, timeout: float) -> None:
+def export(prefix: str, endpoint: str | Store, timeout: float, *, keys_only: bool) -> None:
     """Write all keys, or those with PREFIX, as JSON lines.
 
     The keys come from a single revision. A key with a lease gets its remaining ttl, and the keys of
     locks are left out. `dengine import` reads the output.
+
+    State machines cannot be exported, so a store that has any needs PREFIX or --keys-only.
 
     An export has no time limit, but a node ends it if the output is not read for 15 s. The output
     is complete only if the exit status is 0.
     """
     selected = bytes_of(prefix)
     with open_reader(endpoint, timeout) as db:
+        if not (selected or keys_only) and has_machines(db):
+            raise errors.ConfigError(
+                "an export would leave out this store's state machines; use `dengine backup`, "
+                "which includes them, or pass --keys-only or a prefix"
+            )
         chunks = from_node(db, selected) if isinstance(db, Client) else from_store(db, selected)
     try:
         with closing(chunks):
@@ -74,11 +86,6 @@ def export(prefix: str, endpoint: str | Store, timeout: float) -> None:
             print_error(
                 f"warning: no key starts with {prefix!r}; the argument is a prefix, so use "
                 "--dir DIR to read a data directory, and > FILE to write a file"
-            )
-        if has_machines(endpoint, timeout):
-            print_error(
-                "warning: the export leaves out the state of this store's state machines; "
-                "`dengine backup` includes it"
             )
         return
     discard_output()
@@ -106,16 +113,18 @@ def from_store(store: Store, prefix: bytes) -> Generator[bytes, None, None]:
         yield listing.lines(scan, CHUNK_BYTES, CHUNK_BYTES, leases)
 
 
-def has_machines(endpoint: str | Store, timeout: float) -> bool:
+def has_machines(db: Client | Store) -> bool:
     """Return whether the node runs state machines, or the closed store has their data."""
-    if isinstance(endpoint, str):
-        # A node without any responds with 404, and no other error spoils a complete export.
-        with suppress(errors.Error), Client(endpoint, timeout) as client:
-            return client._request(HAS_MACHINES, None)
-        return False
+    if isinstance(db, Client):
+        try:
+            return db._request(HAS_MACHINES, None)
+        except errors.AccessError:
+            raise
+        except errors.RequestError:  # a node without any responds with 404
+            return False
     from dengine._core.calls.machines import get_machine_log  # the pure Python wheel lacks it
 
-    return get_machine_log(endpoint._driver).count > 0
+    return get_machine_log(db._driver).count > 0
 
 
 class Chunks(Rows[bytes]):

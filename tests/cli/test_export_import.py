@@ -201,16 +201,22 @@ def test_export_warns_of_a_path_in_place_of_a_prefix(db: library.Client, file: P
 
 
 @pytest.mark.long
-def test_export_warns_of_state_machines(tmp_path: Path) -> None:
+def test_export_omits_state_machines_only_on_request(tmp_path: Path) -> None:
+    def check() -> None:
+        for no_prefix in [], [""]:
+            refused = dengine("export", *no_prefix, "--dir", tmp_path, status=2)
+            assert (refused.stdout, "--keys-only" in refused.stderr) == ("", True)
+        for choice in "--keys-only", "a":
+            done = dengine("export", choice, "--dir", tmp_path, status=0)
+            assert (done.stdout, done.stderr) == ('{"key":"a","value":"1"}\n', "")
+
     library.open(tmp_path).close()
     assert dengine("export", "--dir", tmp_path, status=0).stderr == ""
     with library.open(tmp_path, shared=True, machines={"bank": Bank}) as store:
         store.put("a", "1")
         store.machine("bank").echo({})
-        running = dengine("export", "--dir", tmp_path, status=0)
-    for done in running, dengine("export", "--dir", tmp_path, status=0):
-        assert done.stdout == '{"key":"a","value":"1"}\n'
-        assert "state machines; `dengine backup`" in done.stderr
+        check()
+    check()
 
 
 def test_keys_with_ttls_share_a_batch_and_the_last_line_wins(

@@ -155,11 +155,11 @@ def use_keys(nodes: Secured) -> None:
         "watch", "app/", "--since", revision, "--limit", 1, token=web
     )
     file = nodes.directory / "keys.jsonl"
-    exported, _, warning = nodes.do("export", "app/", token=web).rpartition("\n")
-    assert "the export leaves out the state" in warning
+    exported = nodes.do("export", "app/", token=web)
     a, b = map(json.loads, exported.splitlines())
     assert (a, b["ttl"] > TTL_S / 2) == ({"key": "app/a", "value": "1"}, True)
-    assert "lacks 'read'" in nodes.do("export", token=web, status=1)
+    assert "state machines" in nodes.do("export", token=web, status=2)
+    assert "lacks 'read'" in nodes.do("export", "--keys-only", token=web, status=1)
     file.write_text(exported)
     assert nodes.do("import", file, token=web) == "2 keys were written"
     file.write_text(exported + '\n{"key": "b", "value": ""}')
