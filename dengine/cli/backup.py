@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import struct
 import sys
 import tempfile
 import time
@@ -44,6 +45,9 @@ from dengine.cli.transfer import PROBE_S
 CHUNK_BYTES = 1 << 20
 HEADER_BYTES = 4096  # of a snapshot; a compressed backup can be shorter
 INDEX = slice(32, 40)  # the bytes of SnapshotHeader.index, see _core/snapshot/file.pxd
+FRAME = struct.Struct("<4xI4xB3x")  # `stored` and `kind` of a SnapshotFrame
+STATE_FRAMES = (6, 7)  # STATES and COMMANDS
+LAST_FRAMES = (2, 3)  # the keys and the footer, which follow all other kinds
 SNAPSHOT_POLL_S = 0.005  # poll interval while a snapshot is being written
 COPY = "restore.new"  # temporary copy of a backup read from standard input, in the new directory
 URL = re.compile(r"\w+://.*|(\[[^/]+\]|[^/:]*):[0-9]+(/.*)?")
@@ -154,6 +158,7 @@ def save(source: str, file: str, timeout: float, allow_stale: bool) -> None:
             fsync(written.fileno())
         with Bar("verify", os.path.getsize(new)) as bar:
             info = Reader().snapshot(os.fsencode(new), bar)
+        contents = describe_contents(new, info["keys"])
         publish(new, file)
         sync_directory(where)
     except FileExistsError:
@@ -170,7 +175,19 @@ def save(source: str, file: str, timeout: float, allow_stale: bool) -> None:
     finally:
         with suppress(FileNotFoundError):
             os.unlink(new)
-    click.echo(f"{file}: {info['keys']} keys, revision {info['revision']}, {info['size']} bytes")
+    click.echo(f"{file}: {contents}, revision {info['revision']}, {info['size']} bytes")
+
+
+def describe_contents(file: str, keys: int) -> str:
+    """Say what a verified backup holds. The data of state machines does not count as keys."""
+    with open(file, "rb") as backup:
+        stored, kind = HEADER_BYTES, 0
+        while kind not in (*STATE_FRAMES, *LAST_FRAMES):
+            backup.seek(stored, os.SEEK_CUR)
+            stored, kind = FRAME.unpack(backup.read(FRAME.size))
+    if kind in LAST_FRAMES:
+        return f"{keys} keys"
+    return f"{keys} keys and state machine data" if keys else "state machine data"
 
 
 def publish(new: str, file: str) -> None:
@@ -384,10 +401,11 @@ def restore(file: str, directory: str, min_timeout_ms: int | None, node_id: int)
         require_empty(directory)  # check again while holding the lock
         with standard_input(data_dir.files) if file == "-" else nullcontext(file) as source:
             info = restore_into(source, "standard input" if file == "-" else file, data_dir, setup)
+            contents = describe_contents(source, info["keys"])
         if info["wall_offset_ms"]:
             write_offsets(data_dir.files, Offsets(info["wall_offset_ms"]))
     click.echo(
-        f"{directory}: {info['keys']} keys, revision {info['revision']}, node {node_id} of "
+        f"{directory}: {contents}, revision {info['revision']}, node {node_id} of "
         f"cluster {info['cluster']:016x}"
     )
 

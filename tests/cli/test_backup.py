@@ -447,6 +447,28 @@ def test_backup_and_restore_keep_state_machines(tmp_path: Path) -> None:
             assert [*map(store.machine("ledger").balance, (*names, "ann"))] == [2] * 7 + [4]
 
 
+@pytest.mark.parametrize(
+    ("keys", "amount", "contents"),
+    [
+        ("", 0, "0 keys"),
+        ("", 1, "state machine data"),
+        ("ab", 1, "2 keys and state machine data"),
+    ],
+)
+def test_summary_names_state_machines(
+    tmp_path: Path, keys: str, amount: int, contents: str
+) -> None:
+    with dengine.open(
+        tmp_path / "data", machines={"ledger": Ledger()} if amount else None
+    ) as store:
+        store.update(dict.fromkeys(keys, ""))
+        if amount:
+            store.machine("ledger").pay_in("ann", amount)
+    for command, source, target in (("backup", "data", "file"), ("restore", "file", "new")):
+        done = run(command, tmp_path / source, tmp_path / target, status=0)
+        assert f"{target}: {contents}, revision" in done.stdout
+
+
 def test_refused_commands_leave_no_files_behind(
     directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
