@@ -19,6 +19,7 @@ Error
 │   │   └── OverloadedError  the node is overloaded; retry after a delay
 │   │       └── NoMemoryError   the node is low on memory (also a MemoryError)
 │   └── OutcomeUnknownError  the write may or may not be applied; read before retrying
+├── PartialWriteError     a batch was rejected after earlier ones were written
 ├── ClosedError           the node or store was closed, by its owner or by a fatal error
 │   └── ForkedError       used in a child of the process that opened it
 └── FatalError            the node has stopped; every later call raises the same error
@@ -144,6 +145,17 @@ class OutcomeUnknownError(UnavailableError):
 
     It may be applied, now or later. Retry only a write that is safe to repeat.
     """
+
+
+class PartialWriteError(Error):
+    """A call wrote some of its batches, and then one was rejected. Fix the cause before retrying.
+
+    `count` is the number of keys that stay written or deleted, and `__cause__` is the rejection.
+    """
+
+    def __init__(self, message: str, count: int = 0) -> None:
+        super().__init__(message)
+        self.count = count
 
 
 class ClosedError(Error):

@@ -291,7 +291,9 @@ class Database(Sealed, DictOperations):
     ) -> None:
         """Set keys as `dict.update` does, in one batch if they fit. Each batch is atomic.
 
-        It reads the whole input into memory before it writes.
+        It reads the whole input into memory before it writes. If a later batch fails, the earlier
+        ones stay written. It then raises PartialWriteError if that batch was rejected, and
+        otherwise OutcomeUnknownError.
         """
         # Copy each pair before the next is read, because a generator may reuse its buffer.
         pairs = chain(pairs_of(other), more.items())
@@ -420,7 +422,7 @@ class Database(Sealed, DictOperations):
         """Delete the keys of a range, or only the first `limit`, and return their number.
 
         At least one bound is required. Keys are deleted in atomic groups of up to 10,000. If a
-        later group fails, raises OutcomeUnknownError, and the earlier groups stay deleted.
+        later group fails, the earlier ones stay deleted, and the error is as in `update`.
 
         Args:
             prefix: Only keys that begin with it.

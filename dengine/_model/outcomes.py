@@ -24,6 +24,7 @@ from dengine.errors import (
     NotProposedError,
     OutcomeUnknownError,
     OverloadedError,
+    PartialWriteError,
     Refused,
     RequestError,
     TooLargeError,
@@ -516,34 +517,30 @@ def failure(name: str, stopped: Error | None = None, what: str = "") -> Error:
     return error
 
 
-def restate_effect(error: Error, effect: str) -> None:
-    """Make the error of one request state the `effect` of the whole call that it has ended.
+def restated(error: Error, effect: str) -> str:
+    """Return the message of one request's error, with the `effect` of the call that it has ended.
 
     "Nothing was changed" is true only of that request. Nodes send it as part of their text.
     """
     old = Data.UNCHANGED.value
     new = "this write was not applied"
     message = str(error).replace(old, new).replace(sentence(old), sentence(new))
-    error.args = (f"{message.rstrip('.')}; {effect}",)
-    error._is_generic = False
+    return f"{message.rstrip('.')}; {effect}"
+
+
+def partial_failure(cause: Error, count: int, effect: str) -> Error:
+    """Return the error of a call that had changed `count` keys when one of its requests failed."""
+    message = restated(cause, effect)
+    is_rejected = isinstance(cause, RequestError)
+    error = PartialWriteError(message, count) if is_rejected else OutcomeUnknownError(message)
+    error.outcome = "OUTCOME_UNKNOWN"  # every other HTTP status says that nothing was changed
+    return error
 
 
 def values_too_large() -> TooLargeError:
     """Return the error for a `get_many` whose values exceed the limit of a transaction."""
     error = TooLargeError("cannot read more than 33 MiB at once; ask for fewer keys in each call")
     error.outcome = "TOO_MUCH_AT_ONCE"
-    return error
-
-
-def partial_delete_error(deleted: int) -> Error:
-    """Return the error for a range deletion that failed after deleting some keys."""
-    error = OutcomeUnknownError(
-        OUTCOMES["OUTCOME_UNKNOWN"].message(
-            f"{deleted} keys of the range were deleted, but a later batch was not confirmed",
-            "delete the range again",
-        )
-    )
-    error.outcome = "OUTCOME_UNKNOWN"
     return error
 
 

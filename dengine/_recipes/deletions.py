@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
-from dengine._model.outcomes import partial_delete_error
 from dengine._recipes.blocking import resolve
+from dengine._recipes.many import Progress
 from dengine.errors import Error, LeaseLostError
 
 DELETE_CHUNK = 10_000  # maximum keys that one log entry deletes
@@ -32,5 +32,5 @@ async def delete_in_chunks(delete: Callable[[int], int | Awaitable[int]], limit:
                 "again to delete the rest"
             ) from error
         if deleted:
-            raise partial_delete_error(deleted) from error
+            raise Progress("deleted", deleted).failure(error) from error
         raise

@@ -6,10 +6,10 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Literal, Self
 
 from dengine._model.arguments import check_keys
-from dengine._model.outcomes import restate_effect, values_too_large
+from dengine._model.outcomes import partial_failure, values_too_large
 from dengine._model.types import Bytes
 from dengine._recipes.interfaces import BaseBatch
-from dengine.errors import BatchFullError, Error, OutcomeUnknownError
+from dengine.errors import BatchFullError, Error, OutcomeUnknownError, PartialWriteError
 
 if TYPE_CHECKING:
     from dengine._core.store.kv import Pin
@@ -36,13 +36,13 @@ def from_pin(pin: Pin, keys: Iterable[Bytes]) -> list[bytes | None]:
 class Progress:
     """Counts the keys that the batches of one call have changed.
 
-    An error that leaves its `with` block after the first batch keeps its class, and states the
-    count instead of "nothing was changed".
+    An error that leaves its `with` block after the first batch is replaced with one that states the
+    count, because its class and its message may say that nothing was changed.
     """
 
-    def __init__(self, verb: Literal["written", "deleted"]) -> None:
+    def __init__(self, verb: Literal["written", "deleted"], count: int = 0) -> None:
         self.verb = verb
-        self.count = 0
+        self.count = count
 
     def __str__(self) -> str:
         keys = "1 key was" if self.count == 1 else f"{self.count} keys were"
@@ -53,8 +53,16 @@ class Progress:
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         if self.count and isinstance(error, Error):
-            is_unknown = isinstance(error, OutcomeUnknownError)
-            restate_effect(error, f"{self}, and possibly more" if is_unknown else str(self))
+            cause = error
+            if isinstance(error, PartialWriteError) and isinstance(error.__cause__, Error):
+                self.count += error.count  # of a call that this one has made
+                cause = error.__cause__
+            raise self.failure(cause) from cause
+
+    def failure(self, cause: Error) -> Error:
+        """Return the error of the whole call."""
+        more = ", and possibly more" if isinstance(cause, OutcomeUnknownError) else ""
+        return partial_failure(cause, self.count, f"{self}{more}")
 
 
 def fill_batch(

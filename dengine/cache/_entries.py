@@ -25,6 +25,7 @@ from dengine._model.interrupts import pass_interrupt
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.latest import latest
 from dengine._recipes.locks import WAITERS, is_lock_key
+from dengine._recipes.many import Progress
 from dengine._recipes.once import is_async
 from dengine._recipes.transact import backoff
 from dengine._values.codecs import Codec
@@ -213,7 +214,9 @@ class Entries:
         while not await self.replace(key, await self.read(key), payload, deadline, is_full=True):
             pass
 
-    async def set_many(self, payloads: dict[str, bytes], deadline: float) -> list[str]:
+    async def set_many(
+        self, payloads: dict[str, bytes], deadline: float, progress: Progress
+    ) -> list[str]:
         """Write entries in batches, and return the keys of those that are too large."""
         keys = list(payloads)
         size = sum(size_of(key, HEADER_BYTES + len(payloads[key])) for key in keys)
@@ -221,16 +224,20 @@ class Entries:
             if len(keys) <= 1 or deadline <= time():
                 for key in keys:
                     await self.set(key, payloads[key], deadline)
+                    progress.count += 1
                 return []
             if size <= min(BATCH_BYTES, self.max_bytes // 8):  # as old and new entries must fit
                 while not await self.overwrite(payloads, deadline):
                     await self.make_room(size)
+                progress.count += len(keys)
                 return []
         if not (half := len(keys) // 2):
             return keys
         too_large = []
         for part in (keys[:half], keys[half:]):
-            too_large += await self.set_many({key: payloads[key] for key in part}, deadline)
+            too_large += await self.set_many(
+                {key: payloads[key] for key in part}, deadline, progress
+            )
         return too_large
 
     async def overwrite(self, payloads: dict[str, bytes], deadline: float) -> bool:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from dengine._recipes.blocking import resolve
 from dengine._recipes.latest import latest
+from dengine._recipes.many import Progress
 from dengine.cache._layout import (
     HEADER,
     HEADER_BYTES,
@@ -198,19 +199,21 @@ class Index:
     async def clear(self) -> None:
         """Evict all entries. Those that are written meanwhile may stay."""
         page = await resolve(self.latest.scan(self.records, b"", limit=1, reverse=True))
-        if page.items:
-            last, _ = page.items[0]
-            await self.evict_before(last + b"\0")
-        with suppress(NoSpaceError):
-            await resolve(self.store.delete(self.scanned))
+        with Progress("deleted") as progress:
+            if page.items:
+                last, _ = page.items[0]
+                await self.evict_before(last + b"\0", progress)
+            with suppress(NoSpaceError):
+                await resolve(self.store.delete(self.scanned))
 
-    async def evict_before(self, end: bytes) -> None:
+    async def evict_before(self, end: bytes, progress: Progress) -> None:
         start: bytes | None = self.records
         while start is not None:
             page = await resolve(self.latest.scan(self.records, start, end=end, limit=BATCH))
             await self.evict(
                 page.items, if_full=[{"delete": {"key": key_in(each)}} for each in page.items]
             )
+            progress.count += len(page.items)
             start = page.next
 
     # ----------------------------------------------------------------------------------- cleanup

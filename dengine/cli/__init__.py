@@ -52,6 +52,7 @@ EXIT: tuple[tuple[type[errors.Error], int], ...] = (
     (errors.ConfigError, 2),
     (errors.OutcomeUnknownError, 4),
     (errors.UnavailableError, 3),
+    (errors.PartialWriteError, 6),
 )
 
 
@@ -164,6 +165,7 @@ def root() -> None:
       3  cluster unavailable; nothing was changed, safe to retry
       4  outcome unknown; the write may or may not have been applied
       5  the command succeeded, but its output could not be written
+      6  some keys were changed, and then a request was rejected
     """
 
 

@@ -16,7 +16,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dengine import errors
-from dengine._model.outcomes import restate_effect
+from dengine._model.outcomes import partial_failure, restated
 from dengine._recipes.many import Progress
 from dengine._system import stdio
 from dengine.cli.arguments import ExistingPath
@@ -58,7 +58,7 @@ def import_(file: str, endpoint: str | SharedStore, timeout: float) -> None:
     overwritten, so an import is safe to repeat.
 
     Keys are written in batches, in the order of the file. A bad line ends the import, and the lines
-    before it stay written.
+    before it stay written. If there were any, the exit status is 6.
 
     --dir creates a store if the directory is empty, or only the last part of its path is missing.
     """
@@ -73,10 +73,9 @@ def import_(file: str, endpoint: str | SharedStore, timeout: float) -> None:
         try:
             writer.write_file(source)
         except OSError as error:
-            raise errors.Error(f"{file}: {error.strerror}; {writer.summary()}") from None
+            raise writer.failure(errors.RequestError(f"{file}: {error.strerror}")) from None
         except errors.Error as error:
-            restate_effect(error, writer.summary())
-            raise
+            raise writer.failure(error) from None
         except KeyboardInterrupt:
             print_error(f"interrupted; {writer.summary()}")
             click.get_current_context().exit(4 if writer.unconfirmed else 128 + signal.SIGINT)
@@ -97,6 +96,12 @@ class Writer:
         if self.unconfirmed:
             text += f", and possibly the next {self.unconfirmed}; it is safe to repeat the import"
         return text
+
+    def failure(self, cause: errors.Error) -> errors.Error:
+        """Return the error of the whole import."""
+        if self.written.count:
+            return partial_failure(cause, self.written.count, self.summary())
+        return type(cause)(restated(cause, self.summary()))
 
     def max_value_bytes(self) -> int:
         if isinstance(self.db, Client):

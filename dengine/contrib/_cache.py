@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
 from dengine._recipes.blocking import run_blocking
+from dengine._recipes.many import Progress
 from dengine._values.codecs import Codec, CodecName
 from dengine.cache import Cache
 from dengine.cache._entries import deadline_after
@@ -54,10 +55,11 @@ class FrameworkCache(Cache):
         """Return the keys that were not set."""
         keys = {self._entries.key(key): key for key in payloads}
         by_name = {name: payloads[key] for name, key in keys.items()}
-        too_large = run_blocking(self._entries.set_many(by_name, deadline_after(ttl)))
-        failed = [keys[name] for name in too_large]
-        for key in failed:
-            self.reject(key, "it exceeds the size of the cache or the store's limit")
+        with Progress("written") as progress:
+            too_large = run_blocking(self._entries.set_many(by_name, deadline_after(ttl), progress))
+            failed = [keys[name] for name in too_large]
+            for key in failed:
+                self.reject(key, "it exceeds the size of the cache or the store's limit")
         return failed
 
     def reject(self, key: str, reason: object) -> bool:

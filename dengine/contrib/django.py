@@ -33,6 +33,7 @@ from dengine.errors import (
     FatalError,
     NoSpaceError,
     OverloadedError,
+    PartialWriteError,
     UnavailableError,
 )
 
@@ -89,7 +90,8 @@ class DengineCache(CacheBackend, BaseCache):
         try:
             if not is_down(self.url):
                 result = self._call(method, *arguments)
-        except (NoSpaceError, OverloadedError) as error:  # these come at once, and reads go on
+        # These come at once, and reads go on.
+        except (NoSpaceError, OverloadedError, PartialWriteError) as error:
             log.warning("ignoring an error of the cache: %s", error)
         except (UnavailableError, FatalError) as error:
             if not is_down(self.url):

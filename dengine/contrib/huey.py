@@ -42,6 +42,7 @@ from dengine._model.arguments import MAX_KEYS, as_bytes
 from dengine._model.interrupts import ignoring_watch_timeout
 from dengine._model.outcomes import Operations
 from dengine._recipes.leases import Lease
+from dengine._recipes.many import Progress
 from dengine._system.fork_hooks import check_fork, register
 from dengine.contrib._backend import Backend, segment, sortable
 from dengine.errors import (
@@ -321,8 +322,9 @@ class DengineStorage(Backend, BaseStorage):
         return [data for data in found if data is not None]
 
     def flush_queue(self) -> None:
-        for prefix in (self._queue, self._claimed, self._tasks):
-            self._current_store.delete_range(prefix)
+        with Progress("deleted") as progress:
+            for prefix in (self._queue, self._claimed, self._tasks):
+                progress.count += self._current_store.delete_range(prefix)
 
     # ---------------------------------------------------------------------------------- schedule
     def add_to_schedule(self, data: bytes, ts: datetime) -> None:

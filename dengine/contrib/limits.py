@@ -22,6 +22,7 @@ from limits.storage import MovingWindowSupport, SlidingWindowCounterSupport, Sto
 from limits.storage.base import TimestampedSlidingWindow
 
 from dengine._digest import blake2b
+from dengine._recipes.many import Progress
 from dengine._recipes.transact import backoff
 from dengine.contrib._backend import Backend, segment, unchanged, warn_once
 from dengine.errors import ArgumentError, ConfigError, Error
@@ -73,12 +74,11 @@ class DengineStorage(
         return True
 
     def reset(self) -> int:
-        count = sum(
-            self._current_store.delete_range(f"{self.prefix}{kind}/")
-            for kind in ("fixed", "moving", "sliding")
-        )
-        self._current_store.delete_range(self.prefix)
-        return count
+        with Progress("deleted") as progress:
+            for kind in ("fixed", "moving", "sliding"):
+                progress.count += self._current_store.delete_range(f"{self.prefix}{kind}/")
+            self._current_store.delete_range(self.prefix)
+        return progress.count
 
     def clear(self, key: str) -> None:
         self._current_store.txn(

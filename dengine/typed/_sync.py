@@ -255,6 +255,9 @@ class Typed(TypedBase[T]):
 
         A mapping, list or tuple, or the `items()` of a dict, is written in batches. Other iterables
         may read what they have yielded, so they get one write for each pair.
+
+        Once a pair is written, a rejected one raises PartialWriteError, and any other failure of
+        the store raises OutcomeUnknownError.
         """
         is_batched = isinstance(other, BATCHED)
         pairs: list[tuple[str, bytes]] = []

@@ -291,7 +291,7 @@ BAD = {
 def test_bad_line_ends_the_import(db: library.Client, file: Path, name: str) -> None:
     line, reason = BAD[name]
     file.write_bytes(FIRST + b"\n" + line + b'\n{"key": "z", "value": ""}\n')
-    message = dengine("import", file, status=1).stderr
+    message = dengine("import", file, status=6).stderr
     assert message.startswith("dengine: line 3: ")
     assert message.endswith("; 1 key was written\n")
     assert reason in message
@@ -313,7 +313,7 @@ def test_endless_line(db: library.Client) -> None:
             while sent < 100 * MIB:
                 sent += process.stdin.write(b"x" * MIB)
         message = process.communicate()[1]
-    assert (process.returncode, sent < 10 * MIB) == (1, True)
+    assert (process.returncode, sent < 10 * MIB) == (6, True)
     assert message.startswith(b"dengine: line 2: the line is too long")
 
 
@@ -358,7 +358,7 @@ def test_import_into_full_memory(tmp_path: Path, file: Path) -> None:
     file.write_bytes(lines(5000, 20_000))
     cluster = Cluster(tmp_path, 1, settings={"limits.memory_bytes": 100 * MIB})
     with cluster, library.Client(url(cluster)) as db:
-        message = dengine("import", file, "--endpoint", url(cluster), status=3).stderr_bytes
+        message = dengine("import", file, "--endpoint", url(cluster), status=4).stderr_bytes
         assert b"nothing was changed" not in message.lower()
         assert written(message) == db.count()
 
@@ -369,7 +369,7 @@ def test_import_into_a_full_disk(tmp_path: Path, file: Path) -> None:
     cluster.prelude = f"import resource as r; r.setrlimit(r.RLIMIT_FSIZE, ({3 * MIB}, -1))"
     file.write_bytes(lines(MANY))
     with cluster, library.Client(url(cluster)) as db:
-        message = dengine("import", file, "--endpoint", url(cluster), status=1).stderr_bytes
+        message = dengine("import", file, "--endpoint", url(cluster), status=6).stderr_bytes
         assert b"disk" in message
         assert b"nothing was changed" not in message.lower()
         assert 0 < written(message) == db.count() < MANY
@@ -384,7 +384,7 @@ def test_import_into_a_full_disk(tmp_path: Path, file: Path) -> None:
 # --------------------------------------------------------------------------------- export: failures
 def assert_import_refuses(output: bytes, file: Path) -> None:
     file.write_bytes(output)
-    assert "truncated" in dengine("import", file, status=1).stderr
+    assert "truncated" in dengine("import", file, status=6 if b"\n" in output else 1).stderr
 
 
 @pytest.mark.long

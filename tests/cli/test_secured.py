@@ -163,7 +163,7 @@ def use_keys(nodes: Secured) -> None:
     file.write_text(exported)
     assert nodes.do("import", file, token=web) == "2 keys were written"
     file.write_text(exported + '\n{"key": "b", "value": ""}')
-    refused = nodes.do("import", file, token=web, status=1)
+    refused = nodes.do("import", file, token=web, status=6)
     assert re.search("line 3: .* lacks 'write' on 'b'.*; 2 keys were written", refused)
     nodes.do("delete", "app/b", token=web)
     assert "lacks 'write' on 'b'" in nodes.do("put", "b", "1", token=web, status=1)

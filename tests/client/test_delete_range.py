@@ -62,7 +62,7 @@ def test_later_failure_reports_the_progress(peer):
         return True
 
     deleting(peer, 25_000, lambda: setattr(peer, "fail", refuse))
-    with Client(peer.url) as db, pytest.raises(errors.OutcomeUnknownError, match="10000 keys"):
+    with Client(peer.url) as db, pytest.raises(errors.PartialWriteError, match="10000 keys"):
         db.delete_range("p")
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from dengine import Client, errors
 from dengine._model.arguments import MAX_KEYS
-from dengine._model.outcomes import failure
+from dengine._model.outcomes import OUTCOMES, failure
 from dengine._recipes.many import Progress
 from tests.contract.blocking import Blocking
 
@@ -30,9 +30,11 @@ def test_update_says_how_many_keys_were_written(db, typed):
         refused = {key.decode(): ""}
         with pytest.raises(errors.RequestError, match=r"[Nn]othing was changed") as first:
             update(refused)
-        with pytest.raises(errors.RequestError) as later:
+        with pytest.raises(errors.PartialWriteError) as later:
             update(FULL_BATCH | refused)
-    assert (later.type, later.value.outcome) == (first.type, first.value.outcome)
+    cause = later.value.__cause__
+    assert (type(cause), cause.outcome) == (first.type, first.value.outcome)
+    assert later.value.count == MAX_KEYS
     assert_says(later, "10000 keys were written")
     assert db.count("k/", consistency="linearizable") == MAX_KEYS
 
@@ -40,9 +42,10 @@ def test_update_says_how_many_keys_were_written(db, typed):
 @pytest.mark.parametrize("source", [list, iter])
 def test_view_counts_the_pairs_before_a_bad_one(db, source):
     for bad, kind in (("d", 4), errors.ArgumentError), (("d" * 5000, ""), errors.TooLargeError):
-        with pytest.raises(kind) as caught:
+        with pytest.raises(errors.PartialWriteError) as caught:
             view_of(db).update(source([("a", ""), ("b", ""), ("c", ""), bad, ("e", "")]))
         assert_says(caught, "3 keys were written")
+        assert (caught.value.count, isinstance(caught.value.__cause__, kind)) == (3, True)
         assert db.delete_range(start="a") == 3
 
 
@@ -53,18 +56,42 @@ def test_clear_says_how_many_keys_were_deleted(db, monkeypatch):
     db.update(FULL_BATCH, last="")
     batches = [db.batch(), db.batch(if_revisions={"last": 0})]
     monkeypatch.setattr(type(db), "batch", lambda _: batches.pop(0))
-    with pytest.raises(errors.ConflictError) as caught:
+    with pytest.raises(errors.PartialWriteError) as caught:
         db.clear()
     assert_says(caught, "10000 keys were deleted")
-    assert caught.value.revision == db.entry("last", consistency="linearizable").mod_revision
+    last = db.entry("last", consistency="linearizable")
+    assert (caught.value.count, caught.value.__cause__.revision) == (MAX_KEYS, last.mod_revision)
 
 
 def test_count_is_a_lower_bound_after_an_unknown_outcome():
-    progress = Progress("written")
-    progress.count = 1
-    with pytest.raises(errors.OutcomeUnknownError) as caught, progress:
+    with pytest.raises(errors.OutcomeUnknownError) as caught, Progress("written", 1):
         raise failure("OUTCOME_UNKNOWN")
     assert_says(caught, "1 key was written, and possibly more")
+
+
+def test_no_error_after_the_first_batch_claims_that_nothing_changed():
+    for cause in (failure(name) for name, row in OUTCOMES.items() if row.error):
+        is_rejected = isinstance(cause, errors.RequestError)
+        with pytest.raises(errors.Error) as caught, Progress("written", 2):
+            raise cause
+        assert caught.type is (
+            errors.PartialWriteError if is_rejected else errors.OutcomeUnknownError
+        )
+        assert caught.value.__cause__ is cause
+        assert_says(caught, "2 keys were written")
+    assert not issubclass(errors.PartialWriteError, (errors.RequestError, errors.UnavailableError))
+
+
+def test_count_includes_that_of_an_inner_call():
+    cause = errors.NoSpaceError("the disk is full")
+    with (
+        pytest.raises(errors.PartialWriteError) as caught,
+        Progress("deleted", 2),
+        Progress("deleted", 3),
+    ):
+        raise cause
+    assert str(caught.value) == "the disk is full; 5 keys were deleted"
+    assert (caught.value.count, caught.value.__cause__) == (5, cause)
 
 
 def test_get_many_names_its_size_limit(db):

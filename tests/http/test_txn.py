@@ -260,7 +260,10 @@ def test_writes_under_a_lock() -> None:
     serving(test)
 
 
-def test_partially_deleted_range_has_an_unknown_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("status", [Status.NOT_PROPOSED, Status.NO_SPACE])
+def test_partially_deleted_range_has_an_unknown_outcome(
+    monkeypatch: pytest.MonkeyPatch, status: Status
+) -> None:
     """A rejected chunk does not undo the chunks that were already deleted."""
     monkeypatch.setattr(deletions, "DELETE_CHUNK", 2)
 
@@ -273,10 +276,10 @@ def test_partially_deleted_range_has_an_unknown_outcome(monkeypatch: pytest.Monk
             await client.run_loop()
             server.driver.release()
             await client.run_loop()
-            server.driver.fail(Status.NOT_PROPOSED)
+            server.driver.fail(status)
             response = await client.response()
             assert (response.status, response.code) == (504, "outcome_unknown")
-            assert "2 keys of the range were deleted" in response.json["detail"]
+            assert "2 keys were deleted" in response.json["detail"]
             client.send(request(b"DELETE", b"/kv?prefix=r/"))
             await client.run_loop()
             server.driver.fail(Status.NOT_PROPOSED)

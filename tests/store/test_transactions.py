@@ -76,7 +76,7 @@ def test_interrupted_range_delete_reports_its_progress(tmp_path: Path, monkeypat
         deletion = asyncio.create_task(engine.delete_range("k"))
         await anext(watch)
         await engine.close()
-        with pytest.raises(OutcomeUnknownError, match="keys of the range were deleted"):
+        with pytest.raises(OutcomeUnknownError, match=r"(key was|keys were) deleted"):
             await deletion
 
     run(main())

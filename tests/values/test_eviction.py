@@ -109,6 +109,27 @@ def test_the_first_writers_of_a_cache_do_not_evict_each_other(store, turn):
     assert other.get_many(["other", "own"]) == {"other": 0, "own": 1}
 
 
+@pytest.mark.parametrize("call", ["clear", "set_many"])
+def test_call_that_fails_after_its_first_batch_says_so(store, call):
+    class Refusing(Counted):
+        def txn(self, *arguments):
+            if entries() != before:
+                raise dengine.errors.AccessError("permission denied: nothing was changed")
+            return store.txn(*arguments)
+
+    def entries():
+        return sum(b"/k/" in key for key in store)
+
+    payloads = {str(n): bytes(4000) for n in range(200)}
+    if call == "clear":
+        FrameworkCache(store, "p/", "", max_bytes=1 << 30).try_set_many(payloads, None)
+    before = entries()
+    cache = FrameworkCache(Refusing(store), "p/", "", max_bytes=1 << 30)
+    with pytest.raises(dengine.errors.PartialWriteError) as caught:
+        cache.clear() if call == "clear" else cache.try_set_many(payloads, None)
+    assert 0 < caught.value.count == abs(entries() - before) < len(payloads)
+
+
 def test_few_reads_write(store):
     def read():
         before = store.revision

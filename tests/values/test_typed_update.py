@@ -31,8 +31,9 @@ def test_generator_reads_its_earlier_writes(store):
 @pytest.mark.parametrize("bad", [("b", "text"), ("b" * 5000, 2), (2, 2), ("\ud800", 2), ("b",)])
 def test_pairs_before_a_bad_one_are_written(store, bad):
     view = store.typed("n/", int)
-    with pytest.raises((errors.RequestError, TypeError, ValueError)):
+    with pytest.raises((errors.PartialWriteError, TypeError, ValueError)) as caught:
         view.update([("a", 1), ("a", 2), ("aa", 3), bad, ("c", 4)])
+    assert not isinstance(caught.value, errors.RequestError)
     assert dict(view.items()) == {"a": 2, "aa": 3}
 
 
@@ -48,6 +49,6 @@ def test_batches_fit_the_limits_of_a_server(tmp_path):
         url = f"127.0.0.1:{cluster.nodes[1].http}"
         run(main())
         with dengine.Client(url) as client:
-            with pytest.raises(errors.TooLargeError):
+            with pytest.raises(errors.PartialWriteError, match="100 keys were written"):
                 client.typed("b/", str).update(texts, large="x" * 5000, later="")
             assert dict(client.typed("a/").items()) == dict(client.typed("b/").items()) == texts
