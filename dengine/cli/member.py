@@ -5,7 +5,6 @@ Each change is sent to the leader. Once accepted, the cluster completes it on it
 
 from __future__ import annotations
 
-import contextlib
 import json
 import time
 from typing import TYPE_CHECKING
@@ -162,8 +161,14 @@ def wait_for_voter(node: int, urls: list[str], timeout: float) -> None:
     until = time.monotonic() + timeout
     while time.monotonic() < until:
         found = None
-        with contextlib.suppress(errors.UnavailableError):
+        try:
             found = next((row for row in members(urls, timeout) if row["id"] == node), None)
+        except errors.UnavailableError:
+            pass
+        except errors.RequestError as error:
+            raise errors.OutcomeUnknownError(
+                f"the change was accepted, so do not retry, but it cannot be followed: {error}"
+            ) from None
         if found and (found["role"] == "voter" or not found["promoting"]):
             role = "voter" if found["role"] == "voter" else "learner"
             click.echo(f"node {node} is a {role}")

@@ -488,3 +488,16 @@ def test_cluster_refuses_duplicate_node_ids():
     result = dengine("cluster", "--config", NODES[0], "--config", NODES[0])
     assert result.exit_code == 2
     assert "duplicate node_id" in result.stderr
+
+
+def test_accepted_promotion_is_not_reported_as_rejected(peer):
+    def respond(handler):
+        if handler.path == "/admin/members":  # the token was revoked meanwhile
+            handler.problem(401, "unauthorized")
+        else:
+            handler.answer(200, b'{"role": "leader"}')
+        return True
+
+    peer.fail = respond
+    done = dengine("member", "promote", 2, "--health", peer.url, status=4)
+    assert "the change was accepted" in done.stderr
