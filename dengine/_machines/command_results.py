@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -23,6 +24,7 @@ ENDS_COROUTINES = StopIteration, StopAsyncIteration
 SUCCEEDED = ""
 REFUSED = "refused"
 FAILED = "failed"
+ARGUMENTS = re.compile(r"^(the command [^\[]+/\d+) \[.*?\](?= failed| was refused)")
 
 # (result, True) or (exception, False). It is a plain tuple, as the compiled loop makes them too.
 Outcome = tuple[Any, bool]
@@ -107,10 +109,15 @@ class ResultCache:
             return unencodable_result(error), False
         computed, detail = self.details.get(number, (b"", ""))
         if computed == result:
-            return RequestError(detail), False
+            return RequestError(without_arguments(detail)), False
         if kind == SUCCEEDED:
             return value, True
-        return (Refused(value) if kind == REFUSED else RequestError(value)), False
+        return (Refused if kind == REFUSED else RequestError)(without_arguments(value)), False
+
+
+def without_arguments(message: str) -> str:
+    """Return a stored error message as its caller gets it, since arguments may be secret."""
+    return ARGUMENTS.sub(r"\1", message)
 
 
 def for_caller(value: object, ok: bool, checked: bool = True) -> Outcome:

@@ -30,7 +30,7 @@ from dengine._core.calls.machine_loop import (
 )
 from dengine._core.calls.machines import build_command
 from dengine._machines.base import ENCODER, Machine
-from dengine._machines.command_results import Outcome, describe, for_caller
+from dengine._machines.command_results import Outcome, describe, for_caller, without_arguments
 from dengine._machines.state import (
     KEEP_OLD_CODE,
     MachineSet,
@@ -38,6 +38,7 @@ from dengine._machines.state import (
     deterministic,
     ignore,
     label,
+    stored_label,
 )
 from dengine._machines.verdicts import OUTCOMES, StateAfter, Verdicts
 from dengine._model.interrupts import pass_interrupt
@@ -413,22 +414,22 @@ class Runner(MachineSet):
         """Exclude the current command from replays, and return the error for its caller."""
         self.failed[self.number] = None
         # These messages, including `how`, are stored in the ResultCache and must not change.
+        name = stored_label(command)
         error: Error
         if refused:
-            error = Refused(f"the command {label(command)} was refused")
+            error = Refused(f"the command {name} was refused")
         else:
             error = RequestError(
-                f"the command {label(command)} {how}: nothing was changed; its program "
-                "has to be corrected"
+                f"the command {name} {how}: nothing was changed; its program has to be corrected"
             )
         _, cache_result, _ = CommandContext().enter(command)
         if cache_result:
             brief = error
             if not refused and settled_number(command) is not None:  # some nodes never run it
-                brief = RequestError(f"the command {label(command)} failed: nothing was changed")
+                brief = RequestError(f"the command {name} failed: nothing was changed")
             self.remember(brief, ok=False, detail="" if brief is error else str(error))
             self.failed[self.number] = brief
-        return error
+        return type(error)(without_arguments(str(error)))
 
     def undo(self, command: bytes) -> None:
         """Restore the state from before the current command."""

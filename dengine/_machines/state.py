@@ -342,7 +342,13 @@ class MachineSet:
 
 
 def label(command: bytes) -> str:
-    """Return a command's key and abbreviated arguments, for messages."""
+    """Return a command's key, for messages. Its arguments may be secret."""
+    key, _, _ = CommandContext().enter(command)
+    return key.decode()
+
+
+def stored_label(command: bytes) -> str:
+    """Return a command's key and abbreviated arguments, as the ResultCache has them."""
     key, _, args = CommandContext().enter(command)
     try:
         return f"{key.decode()} {shortened(DECODER.decode(args))}"

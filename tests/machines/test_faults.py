@@ -108,6 +108,19 @@ def test_replay_draws_the_same_random_numbers(tmp_path: Path) -> None:
         assert store.machine("notes").all() == drawn
 
 
+def test_only_the_stored_error_has_the_arguments(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with opened(tmp_path / "s", notes=Notes()) as store:
+        with pytest.raises(errors.RequestError, match=r"^the command notes\.give/1 failed with"):
+            store.machine("notes").give("unknown")
+        assert "notes.give/1 failed and was rolled back" in caplog.text
+        # Nodes compare the stored message with that of earlier releases.
+        monkeypatch.setattr("dengine._machines.runner.without_arguments", str)
+        with pytest.raises(errors.RequestError, match=r"give/1 \['unknown'\] failed with"):
+            store.machine("notes").give("unknown")
+
+
 @pytest.mark.parametrize("what", ["long", "half", "deep", "object"])
 def test_unserializable_result_fails_only_its_caller(tmp_path: Path, what: str) -> None:
     with opened(tmp_path / "s", notes=Notes()) as store:

@@ -141,8 +141,8 @@ def test_verdict_read_after_its_command_has_run(tmp_path):
 @pytest.mark.parametrize(
     ("kind", "message"),
     [
-        (Strict, r"till.pay/1 \[1\] has succeeded according to the log, .* Refused: closed"),
-        (Retyped, r"cannot decode the arguments of till.pay/1 \[1\]"),
+        (Strict, r"till.pay/1 has succeeded according to the log, .* Refused: closed"),
+        (Retyped, r"cannot decode the arguments of till.pay/1:"),
         (Without, r"till.pay/1, which this program lacks"),
     ],
 )

@@ -62,6 +62,12 @@ def test_retry_gets_the_original_response(port: int) -> None:
 
 
 @pytest.mark.long
+def test_error_of_a_command_omits_its_arguments(port: int) -> None:
+    for _ in range(2):
+        failed = call(port, "ledger/fail", [0], Idempotency_Key="failing")
+        assert "command ledger.fail/1 failed with ZeroDivisionError" in failed.json["detail"]
+
+
 def test_retry_of_a_running_command_waits_for_it(port: int) -> None:
     with ThreadPoolExecutor(5) as pool:
         responses = pool.map(

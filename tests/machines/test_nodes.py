@@ -109,7 +109,7 @@ def test_non_deterministic_command_is_reported(
     with caplog.at_level(logging.ERROR, "dengine.machines"):
         run(main())
     lines = [each.message for each in caplog.records if "differ since" in each.message]
-    assert all("ledger.stamp/1 ['wall']" in each for each in lines), lines
+    assert all("ledger.stamp/1;" in each for each in lines), lines
 
 
 def test_single_node_starts_comparing_states_when_a_member_joins(

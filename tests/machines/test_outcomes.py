@@ -98,7 +98,7 @@ def test_success_is_durable_once_reported(tmp_path):
         )
     )
     for directory in (tmp_path / "engine", tmp_path / "store"):
-        with pytest.raises(errors.FormatError, match=r"stock\.add/1 \[\] has succeeded"):
+        with pytest.raises(errors.FormatError, match=r"stock\.add/1 has succeeded"):
             dengine.open(directory, machines={"stock": Broken()})
         with dengine.open(directory, machines={"stock": Stock()}) as store:
             assert store.machine("stock").count() == 1

@@ -57,7 +57,7 @@ def test_failed_command_is_rolled_back(store: Store, caplog: pytest.LogCaptureFi
     ledger.pay_in("ann", 10)
     with caplog.at_level(logging.ERROR), pytest.raises(errors.RequestError, match="ZeroDivision"):
         ledger.fail(0)
-    assert "ledger.fail/1 [0] failed" in caplog.text
+    assert "ledger.fail/1 failed" in caplog.text
     assert (ledger.balance("half"), ledger.total()) == (0, (10, 0))
     assert ledger.fail(1) == 1
     assert ledger.balance("half") == 1
