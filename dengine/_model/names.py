@@ -16,3 +16,12 @@ TOKEN_FILE = "DENGINE_TOKEN_FILE"
 CA = "DENGINE_CA"
 CERTIFICATE = "DENGINE_CERTIFICATE"
 KEY = "DENGINE_KEY"
+
+
+def masked(key: str) -> str:
+    """Return a key without its last part, which may be a secret such as the ID of a session.
+
+    The arguments in the key of a memoized call follow a parenthesis, and may contain slashes.
+    """
+    shown = key[: key.partition("(")[0].rfind("/") + 1]
+    return key if shown == key else f"{shown}…"

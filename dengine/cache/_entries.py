@@ -22,6 +22,7 @@ from weakref import WeakKeyDictionary
 from dengine._digest import blake2b
 from dengine._model.arguments import Duration, seconds
 from dengine._model.interrupts import pass_interrupt
+from dengine._model.names import masked
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.latest import latest
 from dengine._recipes.locks import WAITERS, is_lock_key
@@ -159,7 +160,7 @@ class Entries:
             value = codec.loads(entry[HEADER_BYTES:])
         except Exception as error:  # usually the value's class has changed
             pass_interrupt(error)
-            log.warning("ignoring the cached value of %.200r: %s", key, error)
+            log.warning("ignoring the cached value of %.200r: %s", masked(self.key(key)), error)
             return default
         deferred = self.deferred
         if deferred.recorded_at <= now < deferred.ample_until:

@@ -28,6 +28,7 @@ from zlib import crc32
 
 from dengine._model.arguments import Duration
 from dengine._model.interrupts import ignoring, pass_interrupt
+from dengine._model.names import masked
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.once import Turn, exclusively, is_async, is_held, not_async
 from dengine._values.codecs import Codec, CodecName, codec_of
@@ -261,7 +262,9 @@ class Results:
             log.warning("a result of %s is not cached: %s", name_of(self.__wrapped__), reason)
 
     def note(self, key: str, error: Error) -> None:
-        log.warning("the result for %.200r is not cached: %s", key, error)
+        name = name_of(self.__wrapped__)
+        where = masked(self.cache._entries.key(key))
+        log.warning("the result of %s is not cached in %.200r: %s", name, where, error)
         if not isinstance(error, (NoSpaceError, OverloadedError, TooLargeError)):  # these are quick
             self.resume_at = max(self.resume_at, monotonic() + PAUSE_S)
 

@@ -41,7 +41,7 @@ class FrameworkCache(Cache):
         try:
             return self.add(key, value, ttl=ttl)
         except TooLargeError as error:
-            log.warning("%.200r is not cached: %s", key, error)
+            self.warn(error)
             return False
 
     def try_set(self, key: str, payload: bytes, ttl: float | None) -> bool:
@@ -63,9 +63,13 @@ class FrameworkCache(Cache):
         return failed
 
     def reject(self, key: str, reason: object) -> bool:
-        log.warning("%.200r is not cached: %s", key, reason)
+        self.warn(reason)
         self.delete(key)
         return False
+
+    def warn(self, reason: object) -> None:
+        """The key is left out, as that of a session is enough to log in."""
+        log.warning("a value for %r is not cached: %s", self._entries.prefix, reason)
 
 
 class CacheBackend(Backend):

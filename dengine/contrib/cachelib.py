@@ -5,7 +5,6 @@ app.config["SESSION_CACHELIB"] = DengineCache("./data", key_prefix="sessions")
 
 from __future__ import annotations
 
-import logging
 import sys
 from datetime import timedelta
 from functools import partial
@@ -22,7 +21,6 @@ from dengine.contrib._backend import warn_once
 from dengine.contrib._cache import CacheBackend, FrameworkCache
 from dengine.errors import ArgumentError
 
-log = logging.getLogger("dengine.cache")
 FLASK_CLASS = "dengine.contrib.flask_caching.DengineCache"
 Timeout = int | timedelta | None
 
@@ -118,7 +116,7 @@ class DengineCache(CacheBackend, BaseCache):
         try:
             return self._call(FrameworkCache.try_add, key, value, self._ttl(timeout))
         except ArgumentError as error:
-            log.warning("%.200r is not cached: %s", key, error)
+            self._call(FrameworkCache.warn, error.__cause__ or error)  # the cause names no key
             return False
 
     def delete(self, key: str) -> bool:

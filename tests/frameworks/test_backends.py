@@ -33,6 +33,14 @@ WAIT_S = 60
 job_runs = queue.Queue()
 
 
+def test_the_key_of_a_refused_value_is_not_logged(url, caplog):
+    cache = cachelib.DengineCache(url)
+    assert not cache.set("s3cret", threading.Lock())
+    assert not cache.add("s3cret", threading.Lock())
+    assert "is not cached" in caplog.text
+    assert "s3cret" not in caplog.text
+
+
 def test_each_backend_clears_only_its_own_keys(url):
     store = store_at(url)
     others = [

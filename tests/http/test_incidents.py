@@ -92,22 +92,22 @@ def test_clear(node):
         db.delete_range(start="a")
         fill(db, "all/", incidents.MANY_DELETES)
         db.clear()
-    assert node.line_of("clearer").startswith("deleted 100 keys such as 'all/0': POST '/txn'")
+    assert node.line_of("clearer").startswith("deleted 100 keys such as 'all/…': POST '/txn'")
 
 
 def test_large_value(node):
     with node.client("uploader") as writer, node.client("downloader") as reader:
-        writer.put("video", bytes(200 << 10))
-        reader.get("video")
+        writer.put(f"videos/{SECRET}", bytes(200 << 10))
+        reader.get(f"videos/{SECRET}")
     for name, method in ("uploader", "PUT"), ("downloader", "GET"):
-        assert node.line_of(name).startswith(f"costly request, 200 KiB: {method} '/kv/video'")
+        assert node.line_of(name).startswith(f"costly request, 200 KiB: {method} '/kv/videos/…'")
 
 
 def test_range_deleted_on_the_etcd_port(node):
     with node.client("writer") as db:
         fill(db, "jobs/")
     assert node.call_etcd("kube", "kv/deleterange", key="jobs/", range_end="jobs0").status == 200
-    assert node.line_of("kube").startswith("deleted 3 keys from 'jobs/' up to 'jobs0': POST")
+    assert node.line_of("kube").startswith("deleted 3 keys with the prefix 'jobs/': POST")
 
 
 def test_large_ranges(node):
@@ -120,14 +120,14 @@ def test_large_ranges(node):
     assert "GET '/kv?prefix=docs%2F" in line
     assert node.node.log.read_text().count("'reader'") == 1
     assert node.call_etcd("lister", "kv/range", key="docs/", range_end="docs0").status == 200
-    assert "from 'docs/' up to 'docs0': POST '/v3/kv/range'" in node.line_of("lister")
+    assert "with the prefix 'docs/': POST '/v3/kv/range'" in node.line_of("lister")
 
 
 def test_refusal_by_compiled_code(node):
     headers = {"Authorization": f"Bearer {node.token('long')}"}
     assert request(node.node.http, "PUT", "/kv/" + "k" * 5000, b"v", headers).status == 413
     line = node.line_of("long")
-    assert line.startswith("refused with key_too_large: PUT '/kv/kkk")
+    assert line.startswith("refused with key_too_large: PUT '/kv/…'")
     assert len(line) < 300
 
 
@@ -179,6 +179,25 @@ def test_rate_is_bounded_for_one_client_and_for_many(monkeypatch, caplog):
     for number in range(1000):
         incidents.note_refusal("overloaded", Origin("PUT", f"t{number}", "10.0.0.1"))
     assert len(caplog.records) == incidents.LINES_PER_MINUTE
+
+
+@pytest.mark.parametrize(
+    ("target", "shown"),
+    [
+        (b"/kv/sessions%2FID?ttl=5", "/kv/sessions/…?ttl=5"),
+        ("/item/a&b/ID", "/item/a&b/…"),
+        ("/kv/cache/app.report%28%27I%2FD%27%2C%29", "/kv/cache/…"),
+        ("/kv?prefix=a&start=a%2FID&end=ID&limit=5", "/kv?prefix=a&start=a/…&end=…&limit=5"),
+        ("/watch?key=a/ID", "/watch?key=a/…"),
+        ("/v3/kv/range", "/v3/kv/range"),
+    ],
+)
+def test_last_part_of_a_key_is_not_logged(target, shown):
+    assert incidents.quoted_target(target) == repr(shown)
+
+
+def test_bounds_of_a_range_are_logged_like_keys():
+    assert incidents.describe_range(None, b"a/ID", b"a/ID\0") == "from 'a/…' up to 'a/…'"
 
 
 def test_token_in_a_key_is_not_logged(node):

@@ -136,14 +136,14 @@ def test_permission_to_lock_includes_fencing(node: SecuredNode) -> None:
 @pytest.mark.parametrize(
     ("who", "method", "path", "body", "lacks"),
     [
-        ("write", "GET", "/kv/app%2Fa", None, "'read' on 'app/a'"),
-        ("read", "PUT", "/kv/app%2Fa", "", "'write' on 'app/a'"),
+        ("write", "GET", "/kv/app%2Fa", None, "'read' on 'app/…'"),
+        ("read", "PUT", "/kv/app%2Fa", "", "'write' on 'app/…'"),
         ("web", "DELETE", "/kv/b", None, "'write' on 'b'"),
         ("web", "POST", "/kv", {"key": "b", "value": ""}, "'write' on 'b'"),
         ("web", "PUT", "/kv/app%2Fa?lock=b&token=1", "", "'write' on the lock 'b'"),
         ("web", "GET", "/kv?prefix=b", None, "'read' on the keys from 'b' to 'c'"),
         ("read", "GET", "/watch?key=app/a", None, "'watch'"),
-        ("watch-b", "GET", "/watch?key=app/a", None, "'watch' on 'app/a'"),
+        ("watch-b", "GET", "/watch?key=app/a", None, "'watch' on 'app/…'"),
         ("read", "POST", "/leases", {"ttl": 5}, "'write'"),
         ("web", "POST", "/machines/n/pay_in", ["ann", 1], "'write' on all keys"),
         ("web", "POST", "/v3/kv/range", {"key": "Yg=="}, "'read' on the keys from 'b'"),

@@ -147,7 +147,7 @@ def test_memoize_with_a_key_and_a_changed_result_type(store, caplog):
         return Cat(name)
 
     assert (old("tom"), new("tom")) == (7, Cat("tom"))
-    assert "ignoring the cached value of 'pet/tom'" in caplog.text
+    assert "ignoring the cached value of 'cache/k/pet/…'" in caplog.text
     assert cache.delete("pet/tom")
 
 
@@ -417,6 +417,16 @@ def test_the_function_runs_without_a_store_that_does_not_respond(closed, caplog)
         function = dengine.Cache(client).memoize(key=str)(abs)
         assert [function(-1), function(-2)] == asyncio.run(call_async()) == [1, 2]
     assert caplog.text.count("is not cached") == 2
+
+
+def test_arguments_are_not_logged(store, caplog):
+    @dengine.Cache(store, max_bytes=10_000).memoize()
+    def report(api_key: str) -> bytes:
+        return bytes(20_000)
+
+    report("s3cret/s3cret")
+    assert "report is not cached" in caplog.text
+    assert "s3cret" not in caplog.text
 
 
 def test_a_deep_recursion(store):

@@ -21,7 +21,7 @@ cimport cython
 from dengine._core.http.response cimport BAD_HOST, BAD_ORIGIN, NONE
 from dengine._core.store.scope cimport is_within, leases_in, with_scope
 
-from dengine._model.names import WAITERS
+from dengine._model.names import WAITERS, masked
 from dengine._model.outcomes import OUTCOMES
 from dengine.errors import InvariantError
 
@@ -106,8 +106,10 @@ cdef object leases_to_check(Caller caller, bytes command):
 
 
 def quoted(bytes key not None) -> str:
-    """Return the key quoted and truncated for use in a message."""
+    """Return the key quoted and truncated. Its prefix is enough to explain a denial."""
     cdef str text = key.decode("utf-8", "backslashreplace")
+    if "/" in text:
+        text = masked(text)
     return f"'{text}'" if len(text) <= MAX_QUOTED else f"'{text[:MAX_QUOTED]}…'"
 
 

@@ -1,19 +1,24 @@
 """Logs which client deleted a range, made a costly request or met a limit.
 
 These lines let an operator find the client and the prefix behind an incident. Their rate is bounded
-for each client, and for all together. They contain keys and the names of tokens, but no values.
+for each client, and for all together. They contain prefixes and the names of tokens, but neither
+values nor the last part of a key.
 """
 
 from __future__ import annotations
 
 import logging
+import re
 import time
 from asyncio import BaseTransport
 from collections import deque
 from collections.abc import Hashable
 from contextvars import ContextVar
 from typing import NamedTuple, Protocol
+from urllib.parse import unquote
 
+from dengine._core.http.access import prefix_end
+from dengine._model.names import masked
 from dengine._model.outcomes import LIMIT_CODES
 from dengine._model.status_text import size
 from dengine._security.tokens import redacted
@@ -25,6 +30,8 @@ MANY_DELETES = 100  # in a transaction, which is then logged like a deleted rang
 MAX_CHARS = 200  # of a key or a query
 LINES_PER_MINUTE = 20  # of each kind, for all clients together
 RECENT_S = 60.0  # how long the status page shows a refusal
+# What precedes a key or a lock's name in a path or a query, and that key.
+KEY_IN_TARGET = re.compile(r"(^/(?:kv|item|locks)/|[?&](?:key|start|end|lock)=)((?<=/)[^?]*|[^&]*)")
 
 log = logging.getLogger("dengine.clients")
 
@@ -100,8 +107,12 @@ def recent_refusals() -> list[str]:
 
 
 def describe_range(prefix: object = None, start: object = None, end: object = None) -> str:
-    bounds = {"with the prefix": prefix, "from": start, "up to": end}
-    return " ".join(f"{words} {quoted(key)}" for words, key in bounds.items() if key)
+    if not prefix and isinstance(start, bytes) and end == prefix_end(start):  # as etcd's clients do
+        prefix, start, end = start, None, None
+    parts = [f"with the prefix {quoted(prefix)}"] if prefix else []
+    bounds = {"from": start, "up to": end}
+    parts += (f"{words} {quoted_key(key)}" for words, key in bounds.items() if key)
+    return " ".join(parts)
 
 
 def address_of(transport: BaseTransport) -> str:
@@ -123,14 +134,27 @@ def due(kind: Hashable, origin: Origin, burst: int, detail: Hashable = None) -> 
 
 def report(level: int, origin: Origin, what: str, times: int) -> None:
     token = f"the token {quoted(origin.token)}" if origin.token else "a client"
-    target = f" {quoted(origin.target)}" if origin.target else ""
+    target = f" {quoted_target(origin.target)}" if origin.target else ""
     line = f"{what}: {origin.method}{target} by {token} at {origin.address or 'a local socket'}"
     log.log(level, "%s", with_count(line, times))
 
 
-def quoted(key: object) -> str:
-    text = redacted(key.decode(errors="backslashreplace") if isinstance(key, bytes) else str(key))
+def quoted_target(target: str | bytes) -> str:
+    """Quote the path and query of a request, without the last part of any key in them."""
+    return quoted(KEY_IN_TARGET.sub(lambda key: key[1] + masked(unquote(key[2])), text_of(target)))
+
+
+def quoted_key(key: object) -> str:
+    return quoted(masked(text_of(key)))
+
+
+def quoted(data: object) -> str:
+    text = redacted(text_of(data))
     return repr(text if len(text) <= MAX_CHARS else f"{text[:MAX_CHARS]}…")
+
+
+def text_of(data: object) -> str:
+    return data.decode(errors="backslashreplace") if isinstance(data, bytes) else str(data)
 
 
 by_client = LogRateLimiter()

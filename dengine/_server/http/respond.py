@@ -82,7 +82,8 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
         if isinstance(error, OverloadedError) and not writer.started:
             incidents.note_refusal("overloaded")
             return writer.finish(error_response(error, "overloaded"))
-        logger.exception("%s %s: the request handler failed", request.method, request.path)
+        path = incidents.quoted_target(request.path)
+        logger.exception("%s %s: the request handler failed", request.method, path)
         if writer.started:
             writer.abort()
         else:

@@ -158,7 +158,7 @@ def note_deletions(operations: Operations, results: list[Any] | None) -> None:
     """Log the ranges that a branch of a transaction has deleted, and many single keys."""
     deletes = [each["delete"] for each in operations if "delete" in each]
     if len(deletes) >= incidents.MANY_DELETES:
-        example = incidents.quoted(deletes[0]["key"])
+        example = incidents.quoted_key(deletes[0]["key"])
         incidents.note_deletion(len(deletes), f"such as {example}", is_range=False)
     for operation, result in zip(operations, results or (), strict=False):
         if (fields := operation.get("delete_range")) is not None:
