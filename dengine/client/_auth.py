@@ -35,6 +35,9 @@ class Credentials(NamedTuple):
     certificate: str = ""  # a file, which may also contain the key
     key: str = ""
 
+    def __repr__(self) -> str:
+        return f"Credentials{(self.token and '…', *self[1:])}"
+
     @property
     def header(self) -> str:
         """The Authorization header, including its CRLF, or an empty string."""
