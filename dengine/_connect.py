@@ -104,7 +104,8 @@ def parse(url: Url) -> Target:
     if isinstance(url, os.PathLike):
         return Target(os.fspath(url), [], {})
     if not isinstance(url, str) or not url.strip() or url != url.strip():
-        raise ConfigError(f"{url!r} is not a URL; {FORMS}")
+        shown = re.sub(r"//.*@", "//…@", repr(url))  # it may have a password
+        raise ConfigError(f"{shown} is not a URL; {FORMS}")
     if os.path.splitdrive(url)[0]:  # C: is not a scheme on Windows
         return Target(url, [], {})
     if (match := SCHEME.fullmatch(url)) is None:

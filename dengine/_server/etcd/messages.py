@@ -296,6 +296,9 @@ class AuthenticateRequest(Request):
     name: str = ""
     password: str = ""
 
+    def __repr__(self) -> str:
+        return "<AuthenticateRequest>"
+
 
 @message
 class AuthenticateResponse(ResponseFields, total=False):

@@ -30,7 +30,7 @@ from dengine._core.http.access import UNRESTRICTED, Caller
 from dengine._core.http.request import query_parameters
 from dengine._core.http.response import REASONS, Problem
 from dengine._model.outcomes import OUTCOMES, sentence
-from dengine._server.gate.incidents import Origin
+from dengine._server.gate.incidents import Origin, quoted_target
 from dengine.errors import Error, RequestError, TooLargeError
 
 KEY = re.compile(r"[!-~]{1,255}")
@@ -51,6 +51,9 @@ class Request(msgspec.Struct, frozen=True):
     current_caller: Callable[[], Caller] = lambda: UNRESTRICTED  # authenticates again
     peer: str = ""  # the client's address
     secure: bool = False  # its connection uses TLS
+
+    def __repr__(self) -> str:
+        return f"<Request {self.method} {quoted_target(self.path)}>"  # a header has the token
 
     def origin(self) -> Origin:
         target = f"{self.path}?{self.query}" if self.query else self.path
