@@ -11,6 +11,7 @@ import atexit
 import contextlib
 import logging
 import os
+import re
 import sys
 import threading
 import time
@@ -59,6 +60,12 @@ PAUSE_S = 60.0  # the first interval between repeats
 LONGEST_PAUSE_S = 3600.0
 MAX_KEYS = 200  # maximum keys that a rate limiter remembers
 BURST = 10  # how often the same warning may be logged per PAUSE_S, across all loggers
+CONTROLS = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f]")  # all but the tab
+
+
+def escaped(text: str) -> str:
+    """Return `text` with escapes for control characters, which a terminal would obey."""
+    return CONTROLS.sub(lambda found: repr(found[0])[1:-1], text)
 
 
 # ------------------------------------------------------------------------------------ rate limiting
@@ -224,7 +231,7 @@ class LineFormatter(logging.Formatter):
             text += "\n" + self.formatException(record.exc_info)
         term = getattr(_current, "term", None)
         term = self.term if term is None else term
-        return f"{head}node={self.node} term={term} " + text.replace("\n", "\\n")
+        return f"{head}node={self.node} term={term} " + escaped(text)
 
 
 class StderrHandler(logging.Handler):

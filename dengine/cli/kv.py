@@ -105,14 +105,19 @@ def put(
 def get(key: str, consistency: Consistency | None, endpoint: str | Store, timeout: float) -> None:
     """Print the value of KEY.
 
-    The value is written as raw bytes, followed by a newline only on a terminal. Exits with status 1
-    if the key does not exist.
+    The value is written as raw bytes. On a terminal, control characters and invalid UTF-8 are
+    escaped, and a newline follows. Exits with status 1 if the key does not exist.
     """
     with open_reader(endpoint, timeout) as client:
         value = client.get(bytes_of(key), consistency=consistency)
         if value is None:
             _missing(client, key)
-    click.echo(value, standard_output(), nl=sys.stdout.isatty())
+    if value is not None and sys.stdout.isatty():
+        from dengine._system.logs import escaped  # lazy: a script does not need it
+
+        lines = value.decode(errors="backslashreplace").split("\n")
+        value = "".join(f"{escaped(line)}\n" for line in lines).encode()
+    click.echo(value, standard_output(), nl=False)
 
 
 @click.command(cls=TextCommand)

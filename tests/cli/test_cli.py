@@ -484,6 +484,11 @@ def test_log_line_has_time_level_node_and_term():
     assert (level, node, term, " ".join(text)) == ("WARNING", "node=2", "term=7", "lost x\\nagain")
 
 
+def test_log_line_escapes_control_characters():
+    record = logs.logging.LogRecord("dengine", 30, "", 0, "\x1b[2J\r\x9bé", (), None)
+    assert logs.LineFormatter().format(record).endswith(r" \x1b[2J\r\x9bé")
+
+
 def test_cluster_refuses_duplicate_node_ids():
     result = dengine("cluster", "--config", NODES[0], "--config", NODES[0])
     assert result.exit_code == 2

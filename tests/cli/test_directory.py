@@ -2,6 +2,7 @@
 
 import json
 import os
+import pty
 import shutil
 import signal
 import subprocess
@@ -64,6 +65,20 @@ def test_commands_on_a_directory(directory, tmp_path):
     assert dengine("restore", tmp_path / "f", tmp_path / "new").exit_code == 0
     with library.open(tmp_path / "new") as store:
         assert dict(store) == {b"a": b"1", b"c": b"3"}
+
+
+@pytest.mark.long
+def test_get_escapes_control_characters_only_on_a_terminal(closed):
+    value = b"\x1b[2J\r\xc2\x9b\xff\n\t\xc3\xa9"
+    with library.open(closed) as store:
+        store["odd"] = value
+    assert dengine("get", "odd", "--dir", closed).stdout_bytes == value
+    ours, terminal = pty.openpty()
+    with open(ours, "rb") as screen, open(terminal, "wb") as output:
+        command = [sys.executable, "-m", "dengine", "get", "odd", "--dir", closed]
+        subprocess.run(command, stdout=output, check=True)
+        assert screen.readline() == rb"\x1b[2J\r\x9b\xff" + b"\r\n"
+        assert screen.readline() == "\té\r\n".encode()
 
 
 @pytest.mark.long
