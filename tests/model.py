@@ -577,6 +577,8 @@ class Generator:
         while True:
             found = self.range()
             found.pop("reverse", None)
+            if found.get("end") == b"":  # which only a read accepts
+                del found["end"]
             if found.get("prefix") or found.get("start") or found.get("end"):
                 return found
 

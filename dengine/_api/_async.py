@@ -433,7 +433,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         Args:
             prefix: Only keys that begin with it.
             start: Only keys that are at least this one.
-            end: Only keys below this one.
+            end: Only keys below this one. It must not be empty.
             limit: At most this many keys. By default there is no limit.
             fence: As in `put`. Each group checks it, and the first one after the lock was lost
                 raises LeaseLostError.

@@ -52,6 +52,37 @@ def test_refusal_after_the_lock_was_lost(db):
         check_refusals(stale)
 
 
+def test_an_empty_end_deletes_nothing(db):
+    db.update({"log/1": "", "users/1": ""})
+    clear = {"delete_range": {"start": "log/", "end": ""}}
+    with db.lock("job") as lock:
+        for write in (
+            lambda: db.delete_range(start="log/", end=""),
+            lambda: db.delete_range("log/", end=b"", timeout=30),
+            lambda: db.delete_range(start="log/", end="", fence=lock),
+            lambda: db.txn(then=[clear]),
+            lambda: db.txn(otherwise=[{"txn": {"then": [clear]}}]),
+        ):
+            with pytest.raises(errors.RequestError, match="nd is empty; omit it"):
+                write()
+    assert db.delete_range(start="log/", end=None) == 2
+
+
+def test_zero_is_not_a_fencing_token(db):
+    put = [{"put": {"key": "k", "value": "v"}}]
+    for token in (0, {"=": 0}):
+        compare = [{"prefix": "job/lock@", "oldest": token}]
+        for txn in ({"compare": compare, "then": put}, {"then": [{"txn": {"compare": compare}}]}):
+            with pytest.raises(errors.RequestError, match="0 is not a fencing token"):
+                db.txn(**txn)
+    for comparison, holds in [
+        ({"prefix": "job/lock@", "exists": False}, True),
+        ({"prefix": "job/lock@", "oldest": {">": 0}}, False),
+        ({"prefix": "job/", "oldest": 0}, True),
+    ]:
+        assert db.txn([comparison], put).succeeded is holds
+
+
 class LostAfterOneUse:
     """A fence that the node accepts once. Its holder does not notice the loss."""
 

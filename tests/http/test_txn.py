@@ -178,6 +178,7 @@ def test_range_delete() -> None:
                 b"?prefx=a": "Unknown parameter",
                 b"?prefix=a&limit=x": "The parameter limit=x",
                 b"?start=b&end=a": "The range",
+                b"?start=a&end=": "End is empty",
             }.items():
                 response = await send(client, b"DELETE", b"/kv" + query)
                 assert (response.status, response.code) == (400, "bad_query")

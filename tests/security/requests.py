@@ -29,11 +29,11 @@ class Draw:
     def range(self) -> dict[str, str]:
         self.names_others = self.outside
         start, end = self.rng.choice(OTHER_RANGES if self.outside else OWN_RANGES)
-        return {"start": start, "end": end}
+        return {"start": start, "end": end} if end else {"start": start}
 
     def span(self) -> dict[str, bytes]:
-        start, end = self.range().values()
-        return {"key": start.encode(), "range_end": end.encode() or b"\0"}
+        bounds = self.range()
+        return {"key": bounds["start"].encode(), "range_end": bounds.get("end", "\0").encode()}
 
     def lease(self) -> int:
         self.names_lease = True

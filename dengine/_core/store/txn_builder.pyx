@@ -349,6 +349,7 @@ cdef int read_comparison(TxnBuilder builder, object spec) except -1:
     cdef uint8_t target = 0, relation = EQUAL
     cdef bint ranged = True, bounded = False
     cdef bytes key, end = None, value = None
+    cdef uint64_t number
     cdef PyObject *given_name
     cdef PyObject *given_value
     cdef Py_ssize_t position = 0
@@ -392,8 +393,11 @@ cdef int read_comparison(TxnBuilder builder, object spec) except -1:
         value = text(expected)
         check_size(1, PyBytes_GET_SIZE(value))
         return builder.compare(target, relation, ranged, key, end, value, 0)
-    return builder.compare(target, relation, ranged, key, end, None,
-                           check_unsigned(expected, field, 0, <uint64_t>-1))
+    number = check_unsigned(expected, field, 0, <uint64_t>-1)
+    if target == OLDEST and relation == EQUAL and number == 0 and key.endswith(WAITERS):
+        raise RequestError('0 is not a fencing token; pass the token of the held lock, or compare '
+                           '"exists" with false to test that the lock is free')
+    return builder.compare(target, relation, ranged, key, end, None, number)
 
 
 cdef object parse_relation(str field, dict expected, uint8_t *relation):
@@ -499,6 +503,8 @@ cdef tuple delete_bounds(dict d):
     if not (d.get("prefix") or d.get("start") or d.get("end")):
         raise RequestError("a range without bounds would delete all keys; pass a prefix, start "
                            "or end")
+    if d.get("end") is not None and not bound(d, "end"):
+        raise RequestError("end is empty; omit it to delete the keys without an upper bound")
     return bounds_of(d)
 
 

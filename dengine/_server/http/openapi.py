@@ -163,7 +163,8 @@ SCHEMAS = {
     "ListOperation": arguments(RANGE | {"limit": LIMIT, "reverse": BOOL}, "The range to read."),
     "CountOperation": arguments(RANGE, "The range to count."),
     "DeleteRangeOperation": arguments(
-        RANGE | {"limit": LIMIT}, "The range to delete, which needs at least one bound."
+        RANGE | {"limit": LIMIT},
+        "The range to delete. It needs at least one bound, and `end` must not be empty.",
     ),
     "AddOperation": arguments(
         KEY | {"n": INTEGER, "ttl": TTL}, "A counter, and the number to add (1 by default)."

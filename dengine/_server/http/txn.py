@@ -121,7 +121,7 @@ class Deletions:
 
         async def delete(count: int) -> int:
             command = build_delete_range(
-                fields.get("prefix"), fields.get("start"), fields.get("end"), count
+                fields.get("prefix"), fields.get("start"), data.get("end"), count
             )
             started = monotonic()
             result = await commit(self.engine, request, command, len(revisions))
