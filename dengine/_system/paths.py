@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import os
 import re
-import warnings
 
 from dengine.errors import ConfigError
 
+IPV4 = r"\d{1,3}(\.\d{1,3}){3}"
+IPV6 = r"[\da-f:]*::[\da-f:.]*|([\da-f]{1,4}:){7}[\da-f]{1,4}"
+ADDRESS = rf"(localhost|{IPV4}|\[?({IPV6})\]?)(:\d+)?"
 # Patterns of a path that was hardly meant to name a new directory, and what it looks like instead.
 MISTAKES = {
     r"(?i)^(file:|unix:|[a-z][a-z0-9+.-]+://)": "a URL, which only dengine.connect accepts",
     r"\?\w+=[^/]*$": "a path with options, which need the form connect('file:PATH?OPTIONS')",
-    r"(?i)\.toml$": "a configuration file, but there is no such file",
+    r"(?i)\.(toml|tml|tom|tmol|tolm|tomll)$": "a configuration file, but there is no such file",
+    rf"(?i)^{ADDRESS}(,|/?$)": "the address of a server, which needs the form http://HOST:PORT",
 }
 
 
@@ -28,10 +31,9 @@ def user_path(path: str | bytes | os.PathLike[str] | os.PathLike[bytes], what: s
             f"the path of the {what} is empty; check for an unset environment variable"
         )
     if text == ":memory:":
-        warnings.warn(
-            'unlike in SQLite, ":memory:" is an ordinary directory, whose data lasts; use '
-            'tempfile.TemporaryDirectory(), or write "./:memory:" to keep it',
-            stacklevel=1,
+        raise ConfigError(
+            '":memory:" is not supported, as a store is always on disk; use '
+            f'tempfile.TemporaryDirectory(), or "./:memory:" for a {what} of that name'
         )
     if "\0" in text:
         raise ConfigError(f"the path of the {what}, {text!r}, contains a zero byte")

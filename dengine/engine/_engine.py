@@ -8,6 +8,7 @@ import concurrent.futures
 import contextlib
 import logging
 import os
+import re
 from collections import deque
 from collections.abc import (
     AsyncIterator,
@@ -69,6 +70,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("dengine.engine")
 
 CHANGES = 64  # leadership changes buffered for a slow listener; older ones are dropped
+SIMILARITY = 0.8  # of a misspelt name to the right one: one wrong letter in five
 
 T = TypeVar("T")
 
@@ -84,18 +86,45 @@ def _settings(
                 "overrides cannot be combined with a Config; set the values in the Config instead"
             )
         return checked(where), False
-    path = Path(user_path(where, "configuration or directory"))
+    text = user_path(where, "configuration or directory")
+    path = Path(text)  # which drops a leading ./
     if path.is_file() or (
         not path.is_dir() and (path.suffix == ".toml" or Path(f"{path}.toml").is_file())
     ):
         return configuration.load(path, overrides), False
-    if not path.is_dir() and (path.name[-1:].isdigit() or not path.parent.is_dir()):  # like n1
+    settings = configuration.single(text, overrides=overrides)
+    if not os.path.lexists(path):
+        _check_new_directory(path)
+    return settings, True
+
+
+def _check_new_directory(path: Path) -> None:
+    """Refuse a misspelt configuration file, whose member would become a store of its own."""
+    meant = _similar_configuration(path)
+    if meant or re.fullmatch(r"n\d+", path.stem):  # as `dengine init` names its files
+        raise ConfigError(
+            f"{printable(str(path))} looks like a configuration file, but there is no such file; "
+            f"pass {printable(meant) or 'the path of a .toml file'}, or create the directory "
+            "first to use it for a new store"
+        )
+    if path.name[-1:].isdigit() or not path.parent.is_dir():  # also usual for a data directory
         log.warning(
             "%s is neither a configuration nor a directory yet, so a new single-node "
             "cluster is created there; for a cluster member, pass its .toml file",
             printable(str(path)),
         )
-    return configuration.single(path, overrides=overrides), True
+
+
+def _similar_configuration(path: Path) -> str:
+    """Return a node's configuration file beside `path` with nearly the same name, or ""."""
+    with contextlib.suppress(OSError):
+        if files := {file.stem.lower(): file for file in path.parent.glob("*.toml")}:
+            from difflib import get_close_matches  # lazy: rarely needed
+
+            for name in get_close_matches(path.name.lower(), files, cutoff=SIMILARITY):
+                if files[name].is_file() and b"[cluster]" in files[name].read_bytes():
+                    return str(files[name])
+    return ""
 
 
 @public

@@ -16,7 +16,14 @@ import dengine
 from dengine import Store, config
 from dengine._core.node import control, status
 from dengine._node.datadir import Directory, setup_of
-from dengine.errors import CorruptionError, Error, FormatError, LockedError, StorageError
+from dengine.errors import (
+    ConfigError,
+    CorruptionError,
+    Error,
+    FormatError,
+    LockedError,
+    StorageError,
+)
 from tests.core.small_logs import of_format
 from tests.support.cluster import Cluster, eventually
 from tests.support.data_directory import overwrite, populate, segments
@@ -218,9 +225,12 @@ def test_invalid_path_or_settings(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("opener", [dengine.open, dengine.connect])
-def test_sqlites_name_for_memory_warns(tmp_path, monkeypatch, opener) -> None:
+@pytest.mark.parametrize("name", [":memory:", "localhost"])
+def test_a_refused_name_works_after_a_dot_and_a_slash(tmp_path, monkeypatch, opener, name) -> None:
     monkeypatch.chdir(tmp_path)
-    with pytest.warns(UserWarning, match="ordinary directory"), opener(":memory:") as db:
+    with pytest.raises(ConfigError):
+        opener(name)
+    assert not list(tmp_path.iterdir())
+    with opener(f"./{name}") as db:
         db["k"] = "v"
-    with opener("./:memory:") as db:
-        assert db["k"] == b"v"
+    assert (tmp_path / name / "meta").exists()

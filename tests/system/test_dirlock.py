@@ -255,6 +255,13 @@ def test_tilde_bytes_and_spaces_in_paths(tmp_path: Path, monkeypatch: pytest.Mon
         (b"", "is empty"),
         (" ", "is empty"),
         ("a\0b", "zero byte"),
+        (":memory:", "always on disk"),
+        ("localhost", "address of a server"),
+        ("127.0.0.1", "address of a server"),
+        ("127.0.0.1:8081,127.0.0.1:8082", "address of a server"),
+        ("::1", "address of a server"),
+        ("[::1]:8081", "address of a server"),
+        ("node.tml", "a configuration file"),
         ("~no-such-user/data", "there is no home directory ~no-such-user"),
     ],
 )
@@ -268,11 +275,34 @@ def test_invalid_path_is_refused(
     assert not list(tmp_path.iterdir())
 
 
+def test_names_that_only_resemble_a_mistake(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "127.0.0.1").mkdir()
+    (tmp_path / "pyproject.toml").write_text("[project]")
+    for name in ("127.0.0.1", "./localhost", "./:memory:", "localhost-data", "12:30:00", "project"):
+        assert Engine.open(name).config.cluster.db_root_dir == name
+
+
+def test_misspelt_configuration_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "single.toml").write_text("[cluster]")
+    for name, remedy in [
+        ("singel", "single.toml"),
+        ("singles", "single.toml"),
+        ("n1", "a .toml file"),
+        ("n1.yaml", "a .toml file"),
+        ("confg/n1", "a .toml file"),
+    ]:
+        with pytest.raises(ConfigError, match=f"no such file; pass .*{remedy}"):
+            Engine.open(tmp_path / name)
+
+
 def test_warning_when_a_new_directory_looks_like_a_missing_configuration(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Engine.open warns if the name resembles n1, or if the parent directory does not exist."""
-    for name in ("config/n1", "n1", "config/single"):
+    """Engine.open warns if the name ends in a digit, or if the parent directory does not exist."""
+    for name in ("node1", "config/single"):
         caplog.clear()
         Engine.open(tmp_path / name)
         assert f"{name} is neither a configuration nor a directory yet" in caplog.text
