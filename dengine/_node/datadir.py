@@ -390,7 +390,7 @@ class Directory:
                 control.close(driver)
                 raise
         self.downtime = Downtime(
-            driver, self.files, setup.boot_id, setup.count_downtime, default=setup.from_directory
+            driver, self.files, setup.boot_id, setup.count_downtime, default=driver.core.single_node
         )
         log.info("%s: %s", self._name, status.startup_summary(driver))
         driver.snapshots.on_snapshot = lambda work: self._start_work(driver, work)

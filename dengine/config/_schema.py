@@ -125,8 +125,7 @@ class Cluster(Section, frozen=True, kw_only=True):
         bool | None,
         _text(
             "Let TTLs and leases keep running while a single-node cluster is stopped. Without this "
-            "key, the data directory keeps its last choice. A new one counts downtime only if a "
-            "program opens it by its path",
+            "key, the data directory keeps its last choice. A new one counts downtime",
             default="unchanged",
         ),
     ] = None

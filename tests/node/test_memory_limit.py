@@ -71,7 +71,8 @@ def test_history_cannot_fill_the_memory(tmp_path: Path) -> None:
 
 def test_memory_that_is_full_of_gaps_is_not_reported_as_a_full_disk(tmp_path: Path) -> None:
     limit = 200 << 20
-    with Cluster(tmp_path, 1, settings={"limits.memory_bytes": limit}) as cluster:
+    settings = {"limits.memory_bytes": limit, "cluster.count_downtime": False}
+    with Cluster(tmp_path, 1, settings=settings) as cluster:
         with dengine.Client(f"127.0.0.1:{cluster.nodes[1].http}") as db:
             db.update((str(n), bytes(3000)) for n in range(25_000))
             for digit in range(1, 10):

@@ -93,14 +93,14 @@ def test_a_store_keeps_its_last_choice(tmp_path, wait):
 
 
 @pytest.mark.parametrize("create", [dengine.open, dengine.connect, engine_on, None])
-def test_it_is_the_default_unless_a_configuration_created_the_store(tmp_path, wait, create):
+def test_it_is_the_default_however_the_store_was_created(tmp_path, wait, create):
     node = Cluster(tmp_path, 1).nodes[1]
     with create(node.data) if create else engine_on(node.config):
         pass
     with dengine.open(node.data) as store:
         store.put("k", "v", ttl=10 * HOUR_S)
     wait(HOUR_S)
-    assert remaining(node.data) == (9 if create else 10)
+    assert remaining(node.data) == 9
 
 
 @needs_boot_id
