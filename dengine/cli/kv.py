@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 Command = Callable[..., None]
 SLOW_S = 1.0
 INTERRUPTED = "interrupted: the write may or may not be applied, now or later"
-ENDPOINTS = "http://127.0.0.1:8081,http://127.0.0.1:8082,http://127.0.0.1:8083"
+ENDPOINTS = "127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083"
 
 
 def client_options(waits: str, access: Access = Access.SOCKET_ONLY) -> Callable[[Command], Command]:
