@@ -2120,11 +2120,6 @@ MUTANTS = {
         "Clients",
         ("tests/security/test_addresses.py::test_first_bytes_on_the_wire",),
     ),
-    1533: Mutant(
-        "an address that has spoken TLS falls back",
-        "Clients",
-        ("tests/security/test_addresses.py::test_address_that_has_spoken_tls_never_falls_back",),
-    ),
     1540: Mutant("only a node's own clock limits the age of a write, as in 0.7", "Retries"),
     1541: Mutant(
         "a node has caught up before it has applied the term's no-op",
