@@ -202,8 +202,8 @@ class Engine(EngineBase, BaseEngine):
             machines: Maps names to replicated state machines; see `machine`.
             health_port: Serves health checks, metrics, the status page and the `dengine` command,
                 like the health port of `dengine serve`. By default there is none.
-            health_host: The address of that port, 127.0.0.1 by default. Anyone who can reach the
-                port can read all data, so choose it with care.
+            health_host: The address of that port, 127.0.0.1 by default. Off loopback, the port
+                needs `access.required` or `access.trusted_network`.
             shared: Let any number of processes on this machine share one node, as described for
                 `dengine.open`. `loop` then has no effect. The properties and `status` block for a
                 round trip to the node's process, as does a `get_eventual` that cannot read its
