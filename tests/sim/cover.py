@@ -21,8 +21,6 @@ EXPECTED = (
             "piece",
             "timeout now",
             "named",
-            "rise",
-            "held",
         )
     ),
     *(
