@@ -7,6 +7,7 @@ import itertools
 import pytest
 
 from dengine._core.base.interfaces import Status
+from dengine._core.node.status import is_replica
 from dengine._recipes.locks import Name
 from tests.core.clusters import SECOND, converge, followers, wait_for, write
 
@@ -64,6 +65,7 @@ def test_follower_of_an_old_leader_replicates_but_does_not_write(make):
     c = make(version=3)
     leader, (node, other) = c.leader(), followers(c)
     upgrade(c, node)
+    assert not c.run_until(lambda: is_replica(c.nodes[node].driver), SECOND), "it is never ready"
     c.kill(other)
     write(c, 5, node=leader)  # with the upgraded node in the majority
     assert wait_for(c, c.put(node, b"k", b"v", timeout_us=SECOND)) == [Status.NOT_PROPOSED]
@@ -72,6 +74,7 @@ def test_follower_of_an_old_leader_replicates_but_does_not_write(make):
     waiting = c.put(node, b"k", b"w")
     c.switch(5)
     assert wait_for(c, waiting) == [OK]
+    assert is_replica(c.nodes[node].driver)
     assert c.states()[node]["unavailable"] is None
 
 

@@ -207,7 +207,7 @@ def is_replica(Driver driver not None) -> bool:
     return (core.failed is None and core.raft.role == FOLLOWER and core.raft.leader != 0
             and core.io.now_us(core.io.ctx) < core.raft.no_vote_until_us
             and core.unavailable is None and core.raft.verified != 0 and not core.raft.recovering
-            and is_voter(&core.raft.config, core.raft.opt.id))
+            and is_voter(&core.raft.config, core.raft.opt.id) and not core.has_old_version())
 
 
 def disk_busy_us(Driver driver not None) -> int:
