@@ -437,12 +437,13 @@ class Node:
                 if not peer.was_up and peer not in self._refused:
                     raise ConnectionError("it closed the connection and may not be a dengine node")
             except (OSError, TimeoutError, ValueError) as error:  # UnicodeError: invalid host name
-                self._pending.discard(peer)
                 log.debug("node %d at %s is unreachable: %s", node, address, error)
                 if not bulk and (node, False) not in self._peers:
                     self.diagnostics.failed(
                         node, address, resolver.reason(error), formed=self._is_formed()
                     )
+            except asyncio.CancelledError:
+                return  # a task keeps that exception, whose frames hold the task and the node
             finally:
                 del self._lost[peer]
                 self._refused.discard(peer)
@@ -470,8 +471,12 @@ class Node:
             await self.loop.create_connection(lambda: peer, sock=connection, **tls)
 
         self._pending.add(peer)  # first, as the handshake may finish before dial() returns
-        async with asyncio.timeout(CONNECT_S) as timeout:
-            await dial(self.identity, host, port, begin)
+        try:
+            async with asyncio.timeout(CONNECT_S) as timeout:
+                await dial(self.identity, host, port, begin)
+        except BaseException:  # also when cancelled: the peer will hear of no lost connection
+            self._pending.discard(peer)
+            raise
 
     def _on_up(self, peer: Peer, slot: int) -> None:
         """Register a connection after its handshake, replacing any older one to the same peer."""

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import gc
 import os
+import socket
 from pathlib import Path
 from typing import Any
 
@@ -58,6 +59,18 @@ async def three_secure_engines(root: Path) -> None:
         await asyncio.gather(*[each.close() for each in engines])
 
 
+async def close_during_handshake(root: Path) -> None:
+    """The peer accepts the connection, and never responds to its TLS handshake."""
+    write_certificates(root / "certs", [CertSpec(f"n{i}", ("127.0.0.1",)) for i in (1, 2, 3)], 30)
+    cluster = Cluster(root)
+    cluster.encrypt(root / "certs")
+    first, second, _ = cluster.nodes.values()
+    with socket.create_server(("127.0.0.1", second.raft)) as silent:
+        async with Engine.open(first.config):
+            connection, _ = await asyncio.to_thread(silent.accept)
+        connection.close()
+
+
 async def cancel_start(root: Path) -> None:
     for turns in range(10):
         await calls.cancelled(lambda *_: one_engine(root))(None, turns)
@@ -77,6 +90,7 @@ LIVES = {
     "cluster": three_engines,
     "cancelled": cancel_start,
     "forgotten": forget_and_reopen,
+    "dialling": close_during_handshake,
     "TLS and tokens": three_secure_engines,
 }
 
