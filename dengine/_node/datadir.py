@@ -125,6 +125,7 @@ class Setup(Struct, kw_only=True):
     from_directory: bool = False  # take the identity and election timeout from the directory
     joins: bool = False  # an empty directory waits to be added to an existing cluster
     repair: bool = False  # a single node continues with the data that is still intact
+    jump: int = 0  # of the revision, if the node is recovering; 0: the constant
     seed: int = field(default_factory=random_id)
     incarnation: int = field(default_factory=random_id)
     nonce: int = field(default_factory=random_id)

@@ -239,7 +239,7 @@ def open_snapshot(directory: str, allow_stale: bool) -> BinaryIO:
 
 
 @contextmanager
-def open_store(directory: str) -> Iterator[tuple[Directory, LocalStore]]:
+def open_store(directory: str, jump: int = 0) -> Iterator[tuple[Directory, LocalStore]]:
     """Open the existing store in `directory`. Raise LockedError or StorageError on failure.
 
     State machine commands are not run, because that needs the application's code. They stay in the
@@ -254,6 +254,7 @@ def open_store(directory: str) -> Iterator[tuple[Directory, LocalStore]]:
     require_data_directory(directory)
     with writable(directory) as data_dir:
         setup = setup_of(configuration.single(directory), from_directory=True)
+        setup.jump = jump
         driver = data_dir.open_driver(setup)
         try:
             for warning in driver.core.warnings:
@@ -368,7 +369,7 @@ def restore(file: str, directory: str, min_timeout_ms: int | None, node_id: int)
 
     Reads FILE (- for standard input) and creates a single-node cluster in DIR, which must be empty
     or not exist. The cluster gets a new ID, so it cannot communicate with the nodes of the old one.
-    Its revision jumps by at least 1,000,000,000.
+    Its revision jumps ahead of all that were used.
 
     To restore a multi-node cluster, restore only one node and leave the other directories empty.
     Start each node with `join = true` in [cluster], or with `role = 4` in its own entry of

@@ -30,8 +30,8 @@ def recover(directory: str, new: str | None, yes: bool, min_timeout_ms: int | No
     one with the highest last index. DIR is never modified. Without NEW, the command only reports
     what DIR contains and what would be lost.
 
-    The new cluster gets a new ID and its revision jumps by at least 1,000,000,000. Serve NEW with
-    `join = true` in [cluster]. Other nodes join it with empty data directories.
+    The new cluster gets a new ID, and its revision jumps ahead of all that were used. Serve NEW
+    with `join = true` in [cluster]. Other nodes join it with empty data directories.
     """
     require_stopped(directory)
     if new is not None:

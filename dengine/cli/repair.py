@@ -8,14 +8,13 @@ import itertools
 import os
 import shutil
 import tempfile
-import time
 
 import click
 from msgspec.structs import replace
 
 from dengine import config as configuration
 from dengine import errors
-from dengine._core.node import control, restore
+from dengine._core.node import control, readonly, restore
 from dengine._fsck.findings import END, Severity
 from dengine._fsck.verify import Verification
 from dengine._node.datadir import Setup, setup_of
@@ -26,9 +25,6 @@ from dengine.cli.backup import open_store
 from dengine.cli.check import line
 from dengine.cli.directory import require_stopped, verify, writable
 
-JUMP_S = 30.0  # time to wait for the disk to store the revision jump
-POLL_S = 0.01
-
 
 @click.command()
 @click.argument("directory", metavar="DIR", type=click.Path())
@@ -38,7 +34,7 @@ def repair(directory: str, yes: bool) -> None:
 
     Reports which entries in DIR would be lost, and asks for confirmation. Discarded files are kept
     with the suffix .corrupt. A lost `meta` file is rebuilt from the log and snapshots. The revision
-    jumps by at least 1,000,000,000.
+    jumps ahead of all that were used.
 
     Nodes of a multi-node cluster do not need this, because they recover lost entries from their
     peers.
@@ -67,29 +63,19 @@ def repair(directory: str, yes: bool) -> None:
         if found.meta is None:
             restore.rejoin(opened.files, setup, newest_term(found), 0)
         control.close(opened.open_driver(setup))
-    jump(directory)
+        jump = restore.jump_from(last_revision(opened.files, setup))
+    # The constant jump of a recovering node is not enough: the lost entries may include others.
+    with open_store(directory, jump):
+        pass
     click.echo(
         f"{directory} is repaired and can be opened; run `dengine check {directory}` to see "
         "its contents"
     )
 
 
-def jump(directory: str) -> None:
-    """Move the revision past all that were used. The constant jump of a recovering node may not,
-    because the lost entries can include earlier jumps."""
-    with open_store(directory) as (_, store):
-        until = time.monotonic() + JUMP_S
-        before = store.revision
-        proposed = False
-        while store.revision == before:
-            proposed = proposed or restore.propose_jump(store._driver)
-            if time.monotonic() > until:
-                raise errors.StorageError(
-                    f"{directory} is repaired, but the revision jump could not be written; check "
-                    "the disk, and use `dengine recover` if revisions must not repeat"
-                )
-            store._driver.run()
-            time.sleep(POLL_S)
+def last_revision(files: Files, setup: Setup) -> int:
+    """Return the revision that the remaining entries lead to."""
+    return readonly.load(files, files.names("log"), files.names("snapshot"), setup).core.kv.revision
 
 
 def newest_term(found: Verification) -> int:

@@ -1,4 +1,4 @@
-"""Putting the same old data back twice repeats neither revisions nor lease IDs."""
+"""Putting old data back, in any order, repeats neither revisions nor lease IDs."""
 
 import shutil
 from pathlib import Path
@@ -35,17 +35,15 @@ def use(directory: Path) -> tuple[list[int], int]:
 @pytest.mark.parametrize("command", ["restore", "recover", "repair"])
 @pytest.mark.long
 def test_each_attempt_continues_above_the_previous_one(tmp_path: Path, command: str) -> None:
-    old = tmp_path / "0"
-    revisions, lease = use(old)
-    for generation in "ab":  # the second starts from data that has just jumped
-        floor = revisions[0] + JUMP
-        for attempt in "12":
-            new = tmp_path / f"{generation}{attempt}"
-            put_back(command, old, new)
-            before = revisions[-1], lease
-            revisions, lease = use(new)
-            assert (revisions[0] > max(before[0], floor), lease > before[1]) == (True, True)
-        old = new
+    revisions, lease = use(tmp_path / "0")
+    floor = revisions[0] + JUMP
+    # The later sources have just jumped, and the last attempt returns to the first.
+    for attempt, source in enumerate([0, 0, 2, 2, 4, 0], 1):
+        new = tmp_path / str(attempt)
+        put_back(command, tmp_path / str(source), new)
+        before = revisions[-1], lease
+        revisions, lease = use(new)
+        assert (revisions[0] > max(before[0], floor), lease > before[1]) == (True, True)
     assert (revisions[-1] < 10**14, lease < 2**53) == (True, True), "JSON clients would round them"
 
 

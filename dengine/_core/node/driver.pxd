@@ -56,6 +56,8 @@ cdef class Driver:
     cdef MachineLog machine_log             # the log that it was last called for
     cdef public object on_fatal             # called with the error that stopped the node, or None
     cdef public object on_role              # called when role, term or leader changes, or None
+    cdef public object mark                 # disk.mark.Mark if the directory has one, or None
+    cdef uint64_t jump                      # revisions to skip if an election may have lost writes
     cdef uint64_t committed                 # commit index at startup
     cdef uint64_t seen_term, seen_leader
     cdef uint8_t seen_role

@@ -33,7 +33,7 @@ from dengine._core.snapshot.transfer cimport TRANSFER
 from dengine._core.store.command cimport BATCH, encode_jump, encode_switch
 from dengine._core.store.machine_log cimport MAX_BACKLOG_BYTES
 from dengine._core.store.published cimport hold_readers
-from dengine._core.store.state cimport JUMP, ReplicatedState
+from dengine._core.store.state cimport ReplicatedState
 from dengine._core.store.versions cimport LIVE_VERSION
 
 from dengine.errors import Error, InvariantError, StorageError, out_of_memory
@@ -588,7 +588,7 @@ cdef class Driver:
             payload = encode_switch(LIVE_VERSION)
             core.log.append(core.raft.term, ENTRY_SWITCH5, payload, len(payload))
             n += 1
-        payload = encode_jump(JUMP) if core.raft.elected_by_all else b""
+        payload = encode_jump(self.jump) if core.raft.elected_by_all else b""
         core.log.append(core.raft.term, ENTRY_NOOP, payload, len(payload))
         return core.raft.term_begun(n)
 

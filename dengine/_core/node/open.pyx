@@ -25,7 +25,7 @@ from dengine._core.snapshot.checkpoint cimport WHOLE, Checkpoint
 from dengine._core.snapshot.metadata cimport engine_decode
 from dengine._core.snapshot.transfer cimport Transfer
 from dengine._core.store.idempotency cimport BYTES_PER_RESULT
-from dengine._core.store.state cimport ReplicatedState
+from dengine._core.store.state cimport JUMP, ReplicatedState
 from dengine._core.store.writes cimport Writes
 
 from os import fsdecode, fsencode
@@ -230,6 +230,7 @@ cdef int open_state(Driver driver, RecoveredLog found, object setup) except -1:
     core.raft = Raft()
     open_raft(driver, found, setup, now)
     driver.committed = core.raft.commit
+    driver.jump = setup.jump or JUMP
     set_initial_members(driver, setup)
     if driver.membership.configs:
         driver.membership.own_config = last_config_with_self(driver)

@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from typing import Any
 
-from dengine._core.node.driver import Driver
 from dengine._system.files import Files
 
 def restore(
@@ -25,6 +24,3 @@ def describe(directory: Files, setup: object) -> dict[str, Any]:
 
 def jump_from(revision: int) -> int:
     """Return how far the revision must jump when older data is put back into service."""
-
-def propose_jump(driver: Driver) -> bool:
-    """Append a revision jump on a single node. Return False if the log has no space for it yet."""

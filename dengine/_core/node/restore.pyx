@@ -13,7 +13,6 @@ from dengine._core.base.interfaces cimport MEM_FIRST, Io
 from dengine._core.base.kernel cimport kernel_at
 from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.log cimport Log
-from dengine._core.disk.record cimport ENTRY_NOOP
 from dengine._core.disk.recovery cimport RecoveredLog
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
@@ -22,7 +21,6 @@ from dengine._core.raft.members cimport (VOTER, VOTER_OLD, ConfigEntry, Members,
                                          fill_member, members_decode)
 from dengine._core.snapshot.file cimport TOKENS, SnapshotHeader, SnapshotReader, SnapshotWriter
 from dengine._core.snapshot.metadata cimport engine_decode, engine_encode
-from dengine._core.store.command cimport encode_jump
 from dengine._core.store.kv cimport KV
 from dengine._core.store.state cimport JUMP, ReplicatedState
 from dengine._core.store.writes cimport Writes
@@ -41,23 +39,11 @@ def jump_from(revision: int) -> int:
     """Return how far the revision must jump when older data is put back into service.
 
     The data cannot tell which revisions were used since, perhaps after an earlier restore of the
-    same backup, but the wall clock can. A revision that is not well behind the clock jumps by JUMP
-    and a remainder, which still differs from one call to the next.
+    same backup, but the wall clock can. So the jump must not pass the clock, however short it is. A
+    revision that is ahead already jumps by JUMP and a remainder, which differs from call to call.
     """
     behind = (time_ns() - EPOCH_NS) // STEP_NS - revision
-    return max(behind, JUMP + behind % JUMP)
-
-
-def propose_jump(Driver driver not None) -> bool:
-    """Append a revision jump on a single node that has applied its log. Return False if the log has
-    no space for it yet."""
-    cdef Core core = driver.core
-    cdef bytes payload = encode_jump(jump_from(core.kv.revision))
-    if not core.log.can_append(len(payload), False):
-        return False
-    core.log.append(core.raft.term, ENTRY_NOOP, payload, len(payload))
-    core.raft.propose(1)
-    return True
+    return behind if behind > 0 else JUMP + behind % JUMP
 
 
 def restore(bytes file not None, directory, setup, progress) -> dict:
