@@ -49,7 +49,7 @@ def test_writes_resume_when_descriptors_are_available_again(directory: Path) -> 
         child(
             """
 import os, resource, sys, dengine
-from dengine.errors import NoSpaceError
+from dengine.errors import OverloadedError
 store = dengine.open(sys.argv[1], strategy="DiskFirst")
 store["0"] = bytes(1 << 19)
 resource.setrlimit(resource.RLIMIT_NOFILE, (100, 100))
@@ -63,7 +63,8 @@ refused = 0
 for i in range(40):
     try:
         store[f"{i}"] = bytes(1 << 19)
-    except NoSpaceError:
+    except OverloadedError as error:
+        assert "too many open files" in str(error) and "disk" not in str(error), error
         refused += 1
 for fd in files:
     os.close(fd)
@@ -71,7 +72,7 @@ while refused:
     try:
         store["again"] = "v"
         break
-    except NoSpaceError:
+    except OverloadedError:
         pass
 store.close()
 print(refused > 0)

@@ -24,7 +24,7 @@ from dengine._model.arguments import check_keys
 from dengine._model.outcomes import conflict, failure, names_by_status
 from dengine._model.types import Entry
 from dengine._system.backend import PORTABLE
-from dengine.errors import ClosedError, NoSpaceError, forked, read_only
+from dengine.errors import ClosedError, NoSpaceError, StorageError, forked, read_only
 
 cdef extern from "system.h" nogil:
     int sem_init(sem_t *, int, unsigned int)
@@ -109,8 +109,10 @@ cdef class LocalStore(WriteCalls):
             elif (driver.core.prealloc.full
                   and driver.core.state.applied == driver.core.raft.commit):
                 if driver.last_us > begun_us + DISK_FULL_TIMEOUT_US:
-                    raise NoSpaceError("the disk is too full to open the store; free some space "
-                                       "and try again")
+                    raise (NoSpaceError("the disk is too full to open the store; free some space "
+                                        "and try again") if self.core.prealloc.has_full_disk()
+                           else StorageError("this process cannot open the store because "
+                                             f"{self.core.prealloc.shortage()}"))
                 self.pause()
 
     def _take_loaded(self, Driver driver not None):

@@ -80,6 +80,8 @@ cdef class Preallocator:
                   Worker background) except -1
     cdef int close(self) except -1          # after its workers have stopped
     cdef int check(self, int error, str what) except -1         # raises StorageError
+    cdef bint has_full_disk(self) noexcept  # it is full, and not for lack of descriptors or memory
+    cdef str shortage(self)                 # why it is full, as in "this node stops because ..."
     # At startup, open or create the reserve. If that fails, the log is full.
     cdef int open_reserve(self) except -1
     # In the methods below, `active` is the log's last segment, or NULL.

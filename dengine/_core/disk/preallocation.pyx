@@ -94,6 +94,14 @@ cdef class Preallocator:
                 "restart the node")
         return 0
 
+    cdef bint has_full_disk(self) noexcept:
+        return self.full and self.full_errno not in (EMFILE, ENFILE, ENOMEM)
+
+    cdef str shortage(self):
+        return ("its disk is full" if self.has_full_disk()
+                else "it has no memory for a log file" if self.full_errno == ENOMEM
+                else "it has too many open files (see ulimit -n)")
+
     cdef bytes path(self, uint64_t epoch):
         return self.directory + b"/" + segment_name(epoch).encode()
 

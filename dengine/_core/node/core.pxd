@@ -72,6 +72,7 @@ cdef class Core:
     # Why the node cannot serve writes and consistent reads, or None if it can. Requests that can
     # fail over are refused meanwhile. Readiness checks, metrics and the log report it too.
     cdef readonly str unavailable
+    cdef public bint lacks_files            # a restart would lose writes, so it accepts no more
     cdef readonly bint is_empty             # it started without data, and has not caught up yet
     cdef uint64_t current_us                # it has applied all that a leader had committed by then
     cdef uint64_t target                    # the commit index that a leader had at target_us
@@ -98,6 +99,7 @@ cdef class Core:
     cdef uint64_t time_ms(self) noexcept
     # Return the policy for a read over the network. An empty node has no stale data to offer.
     cdef uint8_t remote_policy(self, uint8_t policy) noexcept
+    cdef int shortage_status(self) noexcept             # of a write that does not fit into the log
     # Return a more specific error message than the default for `status`, or "".
     cdef str error_detail(self, int status)
     cdef int slot_by_id(self, uint64_t node) noexcept           # -1: not found

@@ -7,6 +7,8 @@ from dengine._core.store.watchers import Watchers
 class Core:
     """The components of one node."""
 
+    lacks_files: bool  # a restart would lose writes, so it accepts no more
+
     @property
     def kv(self) -> KV: ...
     @property

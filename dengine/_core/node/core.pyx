@@ -2,8 +2,8 @@
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memset
 
-from dengine._core.base.interfaces cimport (EVENTUAL, LEASE, LINEARIZABLE, NOT_PROPOSED,
-                                            UNAVAILABLE, UNKNOWN, unlikely)
+from dengine._core.base.interfaces cimport (EVENTUAL, LEASE, LINEARIZABLE, NOT_PROPOSED, NO_SPACE,
+                                            OVERLOADED, UNAVAILABLE, UNKNOWN, unlikely)
 from dengine._core.raft.members cimport slot_in
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.quorum cimport slot_of
@@ -59,7 +59,7 @@ cdef class Core:
             self.unavailable = ("it has no leader" if self.raft.config_index
                                 else "it has no leader and is not yet a member of a cluster")
         elif self.prealloc.full:
-            self.unavailable = "its disk is full"
+            self.unavailable = self.prealloc.shortage()
         elif self.raft.stalled:
             self.unavailable = "its disk has stalled"
         elif self.memory.critical:
@@ -107,9 +107,19 @@ cdef class Core:
     cdef uint8_t remote_policy(self, uint8_t policy) noexcept:
         return LEASE if unlikely(self.is_empty) and policy == EVENTUAL else policy
 
+    cdef int shortage_status(self) noexcept:
+        return OVERLOADED if self.prealloc.full and not self.prealloc.has_full_disk() else NO_SPACE
+
     cdef str error_detail(self, int status):
         if status == UNKNOWN and self.prealloc is not None and self.prealloc.full:
-            return "the disk filled up before the write was confirmed"
+            return f"this node could not confirm the write because {self.prealloc.shortage()}"
+        if status == NO_SPACE and self.lacks_files:
+            return "files of this store were deleted, and it cannot write them again"
+        if status == NO_SPACE and self.members.count > 1 and not self.prealloc.full and (
+                self.raft.role != LEADER or self.raft.no_space()):
+            return "other nodes have run out of disk space or of memory"
+        if status == OVERLOADED and self.prealloc is not None and self.shortage_status() == status:
+            return f"this node cannot extend its log because {self.prealloc.shortage()}"
         if (status == NOT_PROPOSED or status == UNAVAILABLE) and self.unavailable is not None:
             return f"this node is unavailable because {self.unavailable}"
         return ""

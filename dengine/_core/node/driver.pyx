@@ -1,6 +1,6 @@
 """The node's main loop. See driver.pxd; incoming frames are handled in inbound.pyx."""
 cimport cython
-from libc.errno cimport EIO
+from libc.errno cimport EIO, EMFILE, ENFILE, ENOMEM
 from libc.stdint cimport UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport malloc
 from libc.string cimport strerror
@@ -427,13 +427,7 @@ cdef class Driver:
         if self.full_reported != core.prealloc.full and len(core.warnings) < MAX_WARNINGS and (
                 not core.prealloc.full or now_us > self.full_us + FULL_RETRY_US):
             self.full_reported = core.prealloc.full
-            core.warnings.append(
-                f"{fsdecode(core.prealloc.directory)}: disk is full "
-                f"({strerror(core.prealloc.full_errno).decode()}); the log is using its reserve, "
-                "and writes are refused unless a majority has free space; free some space (no "
-                "restart needed)"
-                if core.prealloc.full else
-                f"{fsdecode(core.prealloc.directory)}: disk space is available again")
+            core.warnings.append(f"{fsdecode(core.prealloc.directory)}: {space_report(core)}")
         if core.single_node and disk_space > SPACE_RESERVE:     # it must stay leader regardless
             disk_space = SPACE_RESERVE
         return core.raft.set_disk_space(disk_space)
@@ -814,6 +808,23 @@ cdef int queue_messages(Driver driver) except -1:
         if (m.kind != MSG_VOTE and m.kind != MSG_TIMEOUT_NOW) or driver.membership.counts(slot):
             (<Outbox>core.boxes[slot]).message(m)
     return 0
+
+
+cdef str space_report(Core core):
+    if core.prealloc.has_full_disk():
+        return (f"disk is full ({strerror(core.prealloc.full_errno).decode()}); the log is using "
+                "its reserve, and writes are refused unless a majority has free space; free some "
+                "space (no restart needed)")
+    if core.prealloc.full:
+        return f"this node takes no new data because {core.prealloc.shortage()}"
+    return ("this node takes new data again" if core.prealloc.full_errno in (EMFILE, ENFILE, ENOMEM)
+            else "disk space is available again")
+
+
+cdef inline bint log_is_unrecorded(Driver driver) noexcept:
+    """Return whether the log has passed the newest snapshot, but its loss would go unnoticed."""
+    cdef uint64_t snapshot = driver.core.checkpoint.base.index
+    return unlikely(driver.core.meta.state.known <= snapshot) and driver.durable_commit() > snapshot
 
 
 cdef inline bint may_need_snapshot(Core core, uint64_t now_us) noexcept:

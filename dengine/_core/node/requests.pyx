@@ -483,7 +483,7 @@ cdef class Requests:
         if (core.checkpoint.writer is not None or not core.background.idle()
                 or not core.prealloc.allocator.is_drained()):
             return WAITING                      # space is about to be freed
-        return OK if core.log.can_append_urgent(space_for(n), False) else NO_SPACE
+        return OK if core.log.can_append_urgent(space_for(n), False) else core.shortage_status()
 
     cdef bint fits(self, bytes command) except -1:
         cdef size_t n = PyBytes_GET_SIZE(command)
@@ -508,7 +508,7 @@ cdef class Requests:
     cdef int refusal(self) noexcept:
         """Peers do not say whether their disk or their memory is full, but have the same data."""
         return NO_MEMORY if self.core.memory.nearly_full and not self.core.prealloc.full else (
-            NO_SPACE)
+            self.core.shortage_status())
 
     cdef int resend_if_needed(self, uint64_t link) except -1:
         """Resend unacknowledged writes if the leader or the connection to it has changed."""

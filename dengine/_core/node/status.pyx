@@ -50,7 +50,7 @@ def report(Driver driver not None) -> dict:
         "keys": core.kv.count,
         "unavailable": core.unavailable,
         "recovering": core.raft.recovering,
-        "disk_full": core.prealloc.full,
+        "disk_full": core.prealloc.has_full_disk(),
         "memory_full": core.memory.full,
         "memory_bytes": core.memory.used,
         "memory_limit_bytes": core.memory.limit,
