@@ -373,6 +373,10 @@ cdef uint64_t do_mount(void *ctx, int fd) noexcept nogil:
     return (<State *>ctx).mount
 
 
+cdef uint64_t do_file_id(void *ctx, int fd) noexcept nogil:
+    return 0
+
+
 cdef uint64_t do_now_us(void *ctx) noexcept nogil:
     return clock_us(&(<State *>ctx).clock)
 
@@ -402,8 +406,8 @@ cdef class Disk:
             is_removed=do_is_removed,
             no_readahead=do_no_readahead, map=do_map, unmap=do_unmap, store=do_store, load=do_load,
             free_space=do_free_space, unshare=do_unshare, set_cache_state=do_set_cache_state,
-            get_cache_state=do_get_cache_state, mount=do_mount, now_us=do_now_us,
-            sleeps=NULL, cpu_us=NULL, coarse_us=NULL)
+            get_cache_state=do_get_cache_state, mount=do_mount, file_id=do_file_id,
+            now_us=do_now_us, sleeps=NULL, cpu_us=NULL, coarse_us=NULL)
 
     def __dealloc__(self):
         cdef int i

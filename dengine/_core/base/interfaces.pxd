@@ -267,6 +267,8 @@ ctypedef struct Io:
     int (*get_cache_state)(void *ctx, int fd) noexcept nogil
     # Return the id of the file's mount, unique within this boot, or 0 if unknown.
     uint64_t (*mount)(void *ctx, int fd) noexcept nogil
+    # Return a number that the file keeps for life and that no copy has, or 0 if there is none.
+    uint64_t (*file_id)(void *ctx, int fd) noexcept nogil
     uint64_t (*now_us)(void *ctx) noexcept nogil                                # CLOCK_BOOTTIME
     # For watchdogs; either all three are set or all are NULL. They return the thread's voluntary
     # context switches, its CPU time, and a clock that is accurate to a few ms and costs 5 ns.

@@ -305,7 +305,7 @@ cdef int do_get_cache_state(void *ctx, int fd) noexcept nogil:
     return CACHE_UNTRACKED
 
 
-cdef uint64_t do_mount(void *ctx, int fd) noexcept nogil:
+cdef uint64_t no_id(void *ctx, int fd) noexcept nogil:
     return 0
 
 
@@ -336,7 +336,8 @@ KERNEL.free_space = do_free_space
 KERNEL.unshare = do_unshare
 KERNEL.set_cache_state = do_set_cache_state
 KERNEL.get_cache_state = do_get_cache_state
-KERNEL.mount = do_mount
+KERNEL.mount = no_id
+KERNEL.file_id = no_id
 KERNEL.now_us = do_now_us
 if not PORTABLE:
     from dengine._core.base.linux import extend

@@ -70,17 +70,25 @@ cdef extern from * nogil:
     #define OVERLAY 0x794c7630      /* OVERLAYFS_SUPER_MAGIC */
     #define BTRFS 0x9123683E        /* BTRFS_SUPER_MAGIC */
     #define XFS 0x58465342          /* XFS_SUPER_MAGIC */
+    #define EXT4 0xEF53             /* EXT4_SUPER_MAGIC */
+    #define TMPFS 0x01021994        /* TMPFS_MAGIC */
+    #define ZFS 0x2FC12FC1
+    #define FUSE 0x65735546         /* FUSE_SUPER_MAGIC, also of virtiofs */
+    #define PLAN9 0x01021997        /* V9FS_MAGIC, also of gVisor's volumes */
+    #define VIRTUALBOX 0x786F4256   /* VBOXSF_SUPER_MAGIC */
+    #define INODE_AND_BIRTH 0x900   /* STATX_INO | STATX_BTIME */
     #define UNSHARE 0x40            /* FALLOC_FL_UNSHARE_RANGE */
     #define ADD_SEALS 1033          /* F_ADD_SEALS */
     #define SEALS 3                 /* F_SEAL_SEAL | F_SEAL_SHRINK */
     #define new_memfd() syscall(SYS_memfd_create, "dengine", MFD_CLOEXEC | MFD_ALLOW_SEALING)
-    struct mount_stat { uint32_t mask; char before[140]; uint64_t mount; char after[104]; };
-    static uint64_t unique_mount(int fd)
+    typedef struct {                /* struct statx */
+        uint32_t mask; char a[28]; uint64_t inode; char b[40]; uint64_t birth_s; uint32_t birth_ns;
+        char c[52]; uint64_t mount; char d[104];
+    } FileStat;
+    static int stat_has(int fd, uint32_t mask, FileStat *st)
     {
-        struct mount_stat st = {0};
-        if (syscall(SYS_statx, fd, "", 0x1000 /* AT_EMPTY_PATH */, MOUNT_ID_UNIQUE, &st))
-            return 0;
-        return st.mask & MOUNT_ID_UNIQUE ? st.mount : 0;
+        return syscall(SYS_statx, fd, "", 0x1000 /* AT_EMPTY_PATH */, mask, st) == 0
+            && (st->mask & mask) == mask;
     }
     static long fs_type_of(int fd)
     { struct statfs st; return fstatfs(fd, &st) == 0 ? (long)st.f_type : 0; }
@@ -100,10 +108,14 @@ cdef extern from * nogil:
     """
     int GET_HINT, SET_HINT, UNSHARE, ADD_SEALS, SEALS
     int new_memfd()
-    long OVERLAY, BTRFS, XFS
+    long OVERLAY, BTRFS, XFS, EXT4, TMPFS, ZFS, FUSE, PLAN9, VIRTUALBOX
+    uint32_t MOUNT_ID_UNIQUE, INODE_AND_BIRTH
+    ctypedef struct FileStat:
+        uint64_t inode, birth_s, mount
+        uint32_t birth_ns
+    bint stat_has(int fd, uint32_t mask, FileStat *st)
     long fs_type_of(int fd)
     int write_in_place(int fd)
-    uint64_t unique_mount(int fd)
 
 cdef extern from "<sys/resource.h>" nogil:
     struct rusage:
@@ -149,6 +161,7 @@ def extend(capsule) -> None:
     io.set_cache_state = do_set_cache_state
     io.get_cache_state = do_get_cache_state
     io.mount = do_mount
+    io.file_id = do_file_id
     io.now_us = do_now_us
     io.sleeps = do_sleeps
     io.cpu_us = do_cpu_us
@@ -307,7 +320,18 @@ cdef int do_get_cache_state(void *ctx, int fd) noexcept nogil:
 
 
 cdef uint64_t do_mount(void *ctx, int fd) noexcept nogil:
-    return unique_mount(fd)
+    cdef FileStat st
+    return st.mount if stat_has(fd, MOUNT_ID_UNIQUE, &st) else 0
+
+
+cdef uint64_t do_file_id(void *ctx, int fd) noexcept nogil:
+    """A copy can reuse the inode's number, but not its birth time. Other file systems may make up
+    both at each mount."""
+    cdef FileStat st
+    cdef long fs_type = fs_type_of(fd)
+    if fs_type not in (EXT4, XFS, BTRFS, ZFS, TMPFS) or not stat_has(fd, INODE_AND_BIRTH, &st):
+        return 0
+    return (st.birth_s * 1000000000 + st.birth_ns) ^ (st.inode << 32)
 
 
 cdef uint64_t read_us(int clock) noexcept nogil:

@@ -14,6 +14,9 @@
 #   - In any other case the node starts as recovering.
 # If the kernel cannot store the state (gVisor, or a container's overlay file system), the boot id
 # alone decides. The portable backend has neither, and assumes a loss after every unclean shutdown.
+#
+# A copy of the file may be older than the node's last run, so a member of a cluster that finds one
+# starts as recovering too.
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS, PAGE, Io
@@ -42,6 +45,7 @@ cdef packed struct MetaSlot:
 cdef enum:
     EXTENSION_AT = 256          # offset of SlotExtension in the slot, within its first sector
     REFUSAL_AT = 272            # offset of Refusal, right behind it
+    FILE_ID_AT = 416            # offset of Meta.file_id. Releases before 0.10 write it as zero
 
 cdef packed struct SlotExtension:
     # Optional fields. Released versions ignore them when reading format 1 and write them as zero.
@@ -74,6 +78,7 @@ cdef class Meta:
     cdef MetaSlot state
     cdef SlotExtension extension        # magic is 0 if absent
     cdef Refusal refusal
+    cdef uint64_t file_id               # Io.file_id of this file at its last save; 0: unknown
     cdef readonly str recovery_reason   # why this run started as recovering, or None
     cdef bint read_only                 # set before `open`: do not repair a bad slot
     cdef uint64_t start                 # sequence of this run's first save; 0: not yet
@@ -85,6 +90,8 @@ cdef class Meta:
     cdef int open(self, const Io *io, bytes directory) except -1
     cdef int create(self, const Io *io, bytes directory, uint64_t cluster, uint64_t node,
                     uint64_t incarnation, bytes boot_id, bint mem_first) except -1
+    # Save the state in a new file. The caller closes any previous `fd`, which jobs may still use.
+    cdef int save_as_new(self) except -1
     # The next five save both slots in the calling thread; no worker may be writing.
     # Call `begin` before sending any message. In a single-node cluster, the run needs no
     # unique `start`, so an unchanged state is not saved.

@@ -112,6 +112,7 @@ cdef class Meta:
                 or self.extension.crc != extension_crc(&self.extension)):
             memset(&self.extension, 0, sizeof(SlotExtension))
         self.refusal = refusal_in(pages + best * PAGE)
+        memcpy(&self.file_id, pages + best * PAGE + FILE_ID_AT, sizeof(self.file_id))
         if not self.read_only and (
                 faults[1 - best] or slots[1 - best].sequence != self.state.sequence):
             self.write(pages + best * PAGE, 1 - best)       # a save must start from two valid slots
@@ -130,11 +131,6 @@ cdef class Meta:
                     uint64_t incarnation, bytes boot_id, bint mem_first) except -1:
         self.io = io
         self.path = directory + b"/meta"
-        cdef bytes new = self.path + b".new"
-        io.unlink(io.ctx, new)
-        self.fd = io.open(io.ctx, new, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC | O_NOFOLLOW, MODE)
-        self.check(-self.fd if self.fd < 0 else 0, "created")
-        io.unshare(io.ctx, self.fd, 0, 0)
         self.state.magic = MAGIC
         self.state.format = FORMAT(META_FORMAT)
         self.state.cluster = cluster
@@ -142,17 +138,35 @@ cdef class Meta:
         self.state.incarnation = incarnation
         memcpy(self.state.boot_id, <const char *>boot_id, sizeof(self.state.boot_id))
         self.state.dirty = mem_first
-        self.set_mount(io.mount(io.ctx, self.fd))
-        self.save_now()
-        self.check(-io.rename(io.ctx, new, self.path), "created")
-        self.check(-io.sync_dir(io.ctx, directory), "created")
+        self.save_as_new()
         self.start = self.state.sequence
         return self.init_hard_state()
 
+    cdef int save_as_new(self) except -1:
+        cdef const Io *io = self.io
+        cdef bytes new = self.path + b".new"
+        cdef int old = self.fd
+        io.unlink(io.ctx, new)
+        self.fd = io.open(io.ctx, new, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC | O_NOFOLLOW, MODE)
+        try:
+            self.check(-self.fd if self.fd < 0 else 0, "created")
+            io.unshare(io.ctx, self.fd, 0, 0)
+            self.set_mount(io.mount(io.ctx, self.fd))
+            self.file_id = io.file_id(io.ctx, self.fd)
+            self.save_now()
+            self.check(-io.rename(io.ctx, new, self.path), "created")
+        except StorageError:
+            self.close()
+            self.fd = old
+            raise
+        self.hard.fd = self.fd
+        return self.check(-io.sync_dir(io.ctx, self.path.rpartition(b"/")[0]), "created")
+
     cdef int begin(self, bytes boot_id, bint mem_first, bint single_node) except -1:
-        """Start a run, as recovering if the previous run's page cache may have been lost."""
+        """Start a run, as recovering if acknowledged writes may be missing."""
         cdef MetaSlot previous = self.state
         cdef uint64_t mount = self.io.mount(self.io.ctx, self.fd)
+        cdef uint64_t file_id = self.io.file_id(self.io.ctx, self.fd)
         cdef bint remounted = mount != self.extension.mount or self.extension.magic == 0
         cdef int cache_state = self.io.get_cache_state(self.io.ctx, self.fd)
         cdef int marker = self.io.open(self.io.ctx, self.marker, O_RDWR | O_CLOEXEC | O_NOFOLLOW, 0)
@@ -160,6 +174,8 @@ cdef class Meta:
             self.io.close(self.io.ctx, marker)
         if marker >= 0 or cache_state == CACHE_LOST:
             self.recovery_reason = "a write or a sync failed"
+        elif not single_node and file_id and self.file_id not in (0, file_id):
+            self.recovery_reason = "its files are a copy"
         elif previous.dirty:
             self.recovery_reason = self.cache_loss_reason(boot_id, mount, cache_state)
         if self.recovery_reason is not None:
@@ -168,6 +184,7 @@ cdef class Meta:
         self.state.dirty = mem_first
         self.state.format = FORMAT(META_FORMAT)
         self.set_mount(mount)
+        self.file_id = file_id
         if ((not single_node and self.start == 0) or (remounted and mem_first)
                 or memcmp(&previous, &self.state, sizeof(previous))):
             self.save_now()
@@ -248,6 +265,7 @@ cdef class Meta:
         memset(page, 0, PAGE)
         memcpy(page, &self.state, sizeof(MetaSlot))
         memcpy(page + EXTENSION_AT, &self.extension, sizeof(SlotExtension))
+        memcpy(page + FILE_ID_AT, &self.file_id, sizeof(self.file_id))
         if self.refusal.is_restored or self.refusal.witness or self.refusal.rivals[0]:
             self.refusal.crc = refusal_crc(&self.refusal)
             memcpy(page + REFUSAL_AT, &self.refusal, sizeof(Refusal))

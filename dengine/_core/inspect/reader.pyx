@@ -7,7 +7,7 @@ from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fields cimport NEWER_FORMAT, padded
 from dengine._core.base.interfaces cimport MAX_RECORD, PAGE as PAGE_BYTES, RECORD_HEADER, Position
 from dengine._core.base.kernel cimport kernel
-from dengine._core.disk.hard_state cimport (EXTENSION_AT, REFUSAL_AT, MetaSlot, Refusal,
+from dengine._core.disk.hard_state cimport (EXTENSION_AT, FILE_ID_AT, MetaSlot, Refusal,
                                             refusal_in, rivals_in, slot_decode)
 from dengine._core.disk.jobs cimport SEGMENT_DATA as DATA_AT, MarkPage, mark_decode
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_RENEWAL, ENTRY_TICK,
@@ -37,7 +37,7 @@ HEADER_BYTES = sizeof(SegmentHeader)
 MARK_BYTES = sizeof(MarkPage)
 # Where the optional extensions lie within a meta slot.
 EXTENSION_START = EXTENSION_AT
-EXTENSION_END = REFUSAL_AT + sizeof(Refusal)
+EXTENSION_END = FILE_ID_AT + sizeof(uint64_t)
 # These names appear in the output of `dengine log`, so they must not change.
 KINDS = {1: "noop", 2: "command", 3: "config", 4: "tick", 5: "switch", 6: "renewal", 7: "switch",
          8: "switch", 9: "switch"}
