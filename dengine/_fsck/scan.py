@@ -14,7 +14,15 @@ from collections.abc import Callable
 from dengine._core.inspect.reader import Reader
 from dengine._fsck.findings import SEGMENT_NAME, SNAPSHOT_NAME, Severity
 from dengine._fsck.verify import Verification
-from dengine._model.names import ADMIN_TOKEN_FILE, CLOCK_FILE, LOG_FILE, SOCKET_FILE, START_FILE
+from dengine._model.names import (
+    ADMIN_TOKEN_FILE,
+    CLOCK_FILE,
+    HOLDER_FILE,
+    LOG_FILE,
+    SERVED_FILE,
+    SOCKET_FILE,
+    START_FILE,
+)
 from dengine._system.backend import PORTABLE
 from dengine._system.dirlock import locker, probe_holder
 
@@ -69,6 +77,8 @@ def list_files(found: Verification) -> tuple[list[str], list[str]]:
         elif name not in (
             ADMIN_TOKEN_FILE,
             CLOCK_FILE,
+            HOLDER_FILE,
+            SERVED_FILE,
             SOCKET_FILE,
             START_FILE,
             LOG_FILE,

@@ -3,7 +3,9 @@
 ADMIN_TOKEN_FILE = "admin.token"  # the operator's access token, in the node's data directory
 SOCKET_FILE = "socket"  # in the data directory of a shared store or of `dengine serve`
 START_FILE = "start"  # locked while a process starts the node of a shared store
-LOG_FILE = "node.log"  # of that node
+SERVED_FILE = "dengine-serve"  # keeps `connect` from starting such a node
+HOLDER_FILE = "lock.holder"  # renewed by the process that has the directory open, on FUSE and 9p
+LOG_FILE = "node.log"  # of the node of a shared store
 CLOCK_FILE = "clock"  # for the setting cluster.count_downtime
 DELETIONS_FILE = "deletions"  # lets etcd watches resume after a restart
 # Separates a lock's name from the lease id in a key. Names must not contain it, so the prefix of

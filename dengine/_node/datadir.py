@@ -6,6 +6,7 @@
     DIR/snapshot/   see _core/snapshot/file.pxd
     DIR/socket      while the node is shared with other processes, see _server/shared/server.py
     DIR/start       locked while a process starts a shared node, see _shared/launch.py
+    DIR/dengine-serve   keeps them from starting one, see served.py
     DIR/node.log    the log messages of that node, see _server/shared/helper.py
     DIR/clock       if TTLs keep running while it is closed, see downtime.py
 

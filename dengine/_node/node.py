@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Protocol
 
 from dengine._core.node import change, control, status
 from dengine._core.node.peer import Peer
-from dengine._node import ports, resolver
-from dengine._node.datadir import Directory, SnapshotRequest, setup_of
+from dengine._node import ports, resolver, served
+from dengine._node.datadir import Directory, setup_of
 from dengine._node.diagnostics import Diagnostics, opening
 from dengine._node.join import identify
 from dengine._node.no_machines import run_without_machines
@@ -94,6 +94,7 @@ class Node:
         self._from_directory = from_directory
         self.loop = loop
         self.failed: asyncio.Future[None] = loop.create_future()
+        self.is_served = False  # by `dengine serve`, which sets this before `start`
         self.on_role: list[Callable[[], None]] = []
         self.diagnostics = Diagnostics()
         self._peers: dict[tuple[int, bool], Peer] = {}  # keyed by (node id, bulk)
@@ -337,6 +338,8 @@ class Node:
         if self._closed or self.failed.done():
             return
         others = set(self.members) - {self.id}
+        if self.is_served:
+            served.mark(self.files, status.report(self.driver)["cluster_id"] if others else "")
         if others and self._sole is not None:
             self._sole.close()
             self._sole = None

@@ -24,6 +24,7 @@ from dengine._node import ports
 from dengine._node.datadir import Directory, raise_file_limit
 from dengine._node.join import cluster_to_join
 from dengine._node.node import Node
+from dengine._node.served import mark_new
 from dengine._node.transport import Listener, listen
 from dengine._security.tls import identity_of
 from dengine._server.application import application_server, create_admission, http_server
@@ -175,6 +176,7 @@ class Service:
     async def open(self, stack: contextlib.ExitStack) -> list[socket.socket]:
         """Bind all ports, then open the data directory. Return the HTTP sockets (`http_ports`)."""
         directory = self.config.cluster.db_root_dir
+        mark_new(directory)
         if stack.enter_context(reserve(directory)):  # a helper may have the ports too
             (await self.when_unlocked(lambda: Directory(directory))).close()
         raft: list[socket.socket] = []
@@ -205,6 +207,7 @@ class Service:
                 shared=True,
             )
         )
+        self.node.is_served = True
         if owner := self.node.directory.owner:
             uid, gid = owner
             logger.warning(

@@ -21,6 +21,7 @@ from dengine._core.shared.pool import Pool, start_stream
 from dengine._model.interrupts import ignoring, pass_time_limit
 from dengine._model.remote_errors import unpack_error
 from dengine._node.datadir import has_node, read_meta
+from dengine._node.served import awaits_server
 from dengine._shared.handshake import PROTOCOL, NotListening, Welcome, greet, layout, may_be_busy
 from dengine._shared.launch import REPORT, launch
 from dengine._shared.options import (
@@ -76,6 +77,10 @@ T = TypeVar("T")
 
 class HelperDied(StorageError):
     """The helper exited without a report."""
+
+
+class ServerDown(Exception):
+    """The directory is that of `dengine serve`, which is not running."""
 
 
 class Attachment(Pool):
@@ -155,9 +160,14 @@ class Attachment(Pool):
 
     # --------------------------------------------------------------------------------- connecting
     def open(self) -> None:
-        """Attach to the node, starting it if necessary. The caller sets `usable` first."""
+        """Attach to the node, starting it if necessary. The caller sets `usable` first.
+
+        If `dengine serve` has to start it, the first call attaches, so that a worker can boot.
+        """
         try:
             self.idle.append(self.connect(CONNECT_S, opening=True))
+        except ServerDown:
+            self.options = self.options._replace(from_directory=False)  # for a server's timeout
         except BaseException:
             self.usable = False
             raise
@@ -175,6 +185,9 @@ class Attachment(Pool):
                 if welcome := greet(self.directory, self.handle, wait.check):
                     return self._accept(welcome)
             except NotListening:
+                if opening and self.options.from_directory and awaits_server(self.directory):
+                    self.is_served = True
+                    raise ServerDown from None
                 try:
                     if self._start(wait.elapsed_s(), self.check if opening else wait.check):
                         wait.extend_if_opening()
@@ -328,7 +341,7 @@ class Attachment(Pool):
 
     def timeout_error(self, timeout: float) -> UnavailableError:
         why = (
-            "`dengine serve` ran it; check that it is running"
+            "it belongs to `dengine serve`; check that it is running"
             if self.is_served
             else "it may be paused, still starting or at its open file limit, which it inherited "
             "from the process that started it; see node.log in that directory"

@@ -14,7 +14,7 @@ import click
 from click.core import ParameterSource
 
 from dengine import errors
-from dengine._model.names import ADMIN_TOKEN_FILE, SOCKET_FILE, TOKEN, TOKEN_FILE
+from dengine._model.names import ADMIN_TOKEN_FILE, SERVED_FILE, SOCKET_FILE, TOKEN, TOKEN_FILE
 from dengine._model.without_core import require_core
 from dengine._system.threads import start_thread
 from dengine.cli.output import print_error
@@ -68,6 +68,9 @@ def attached(
     is_new = check_directory(directory, instead_of, may_create=may_create)
     from dengine._shared.launch import early_helper
 
+    if is_new:
+        with suppress(OSError):
+            os.remove(os.path.join(directory, SERVED_FILE))
     with early_helper(directory):
         import dengine.client  # noqa: F401 - for the command, while the helper is still loading
         from dengine.store import open_store

@@ -24,7 +24,8 @@ from dengine._core.node import control, readonly
 from dengine._core.node.restore import restore as restore_snapshot
 from dengine._core.snapshot.file import has_foreign_header
 from dengine._fsck.scan import lock_holder
-from dengine._node.datadir import Directory, Setup, SnapshotRequest, setup_of
+from dengine._model.names import HOLDER_FILE, SERVED_FILE
+from dengine._node.datadir import Directory, Setup, setup_of
 from dengine._node.downtime import Offsets, write_offsets
 from dengine._system import stdio
 from dengine._system.backend import fsync
@@ -449,6 +450,6 @@ def require_empty(directory: str) -> None:
     """Raise StorageError unless the directory is empty, ignoring leftovers of a killed restore."""
     paths = (directory, *(os.path.join(directory, name) for name in ("log", "snapshot")))
     files = [name for path in paths for _, _, names in os.walk(path) for name in names]
-    leftovers = {"lock", COPY} if "lock" in files else set()
+    leftovers = {SERVED_FILE, *(("lock", HOLDER_FILE, COPY) if "lock" in files else ())}
     if os.path.lexists(directory) and not (os.path.isdir(directory) and {*files} <= leftovers):
         raise errors.StorageError(f"{directory} is not empty; specify a new directory")

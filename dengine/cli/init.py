@@ -20,6 +20,7 @@ from click.core import ParameterSource
 
 from dengine import config
 from dengine._model.names import CA, TOKEN_FILE
+from dengine._model.without_core import has_core
 from dengine.config._schema import Strategy
 from dengine.deploy import program
 from dengine.deploy.plan import (
@@ -175,6 +176,11 @@ def init(directory: str, *, yes: bool, force: bool, **options: Any) -> None:
     issued, warnings = certificates(plan, outputs) if plan.secure else ({}, [])
     texts |= issued
     write(directory, texts, force=force)
+    if LOCAL in plan.targets and plan.is_local and has_core():
+        from dengine._node.served import mark_new  # not in the pure Python wheel
+
+        for node in plan.nodes():
+            mark_new(f"{plan.local_data}/n{node.id}")
     for warning in warnings:
         click.echo(f"warning: {warning}", err=True)
     for name, (flag, users) in ONLY_FOR.items():

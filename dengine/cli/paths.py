@@ -6,7 +6,7 @@ import socket
 from contextlib import suppress
 from pathlib import Path
 
-from dengine._model.names import SOCKET_FILE
+from dengine._model.names import SERVED_FILE, SOCKET_FILE
 from dengine._system.ownership import SUBDIRECTORIES
 from dengine._system.unix import address_of
 from dengine.cli.arguments import DENIED, is_denied
@@ -47,7 +47,7 @@ def is_vacant(directory: str) -> bool:
     if not directory or is_denied(directory):  # "" is usually an unset shell variable
         return False
     if os.path.lexists(directory):
-        return not diagnose_path(directory) and not os.listdir(directory)
+        return not diagnose_path(directory) and {*os.listdir(directory)} <= {SERVED_FILE}
     if not os.path.isdir(parent := Path(directory).parent):
         raise StorageError(f"{parent}: no such directory; create it first, or correct --dir")
     return True

@@ -90,6 +90,11 @@ class Plan:
         return all(LOOPBACK.fullmatch(host) for host, _ in map(self._split, self.hosts))
 
     @property
+    def local_data(self) -> str:
+        """The parent of the data directories of nodes that run on this machine."""
+        return os.path.abspath(self.data or os.path.join(self.directory, "db"))
+
+    @property
     def is_exposed(self) -> bool:
         """Whether the nodes listen off loopback, as they do in containers."""
         return not self.is_local or bool({*self.targets} & {*CONTAINERS})

@@ -56,11 +56,7 @@ def targets(plan: Plan) -> list[Target]:
 
 def local(plan: Plan) -> Target:
     if plan.is_local:  # use absolute paths, so that the working directory does not matter
-        texts = node_configs(
-            plan,
-            os.path.abspath(plan.data or os.path.join(plan.directory, "db")),
-            os.path.abspath(plan.directory),
-        )
+        texts = node_configs(plan, plan.local_data, os.path.abspath(plan.directory))
         command = "serve --config-path" if len(texts) == 1 else "cluster"
         return Target(
             texts,

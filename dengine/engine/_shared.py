@@ -59,7 +59,8 @@ class SharedEngine(AsyncSharedBackend, BaseEngine):
         try:
             await to_thread(attachment.open)
             self._set_defaults(attachment)  # it now has the options of the running node
-            await self._call("state", consistency="eventual")  # connects this event loop
+            if attachment.has_connected:
+                await self._call("state", consistency="eventual")  # connects this event loop
         except BaseException:  # failed or cancelled
             await self.close()
             raise

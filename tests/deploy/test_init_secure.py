@@ -101,7 +101,7 @@ def test_force_opens_secure_files_only_on_request(tmp_path: Path, kept: str) -> 
     flags = ["--force", "--proxy", "nginx", "--proxy", "haproxy"]
     run_init(tmp_path, "--secure", *flags)
     for path in [*tmp_path.iterdir()]:
-        if path.name != kept:
+        if path.name not in (kept, "db"):
             path.unlink()
     for choice, is_secure in (([], True), (["--insecure"], False), ([], False)):
         run_init(tmp_path, *choice, *flags)

@@ -11,6 +11,7 @@ import pytest
 
 import dengine
 from dengine.errors import UnavailableError
+from tests.cli.invoke import dengine as invoke
 from tests.shared.processes import WAIT_S, engine_on, helpers, kill, node_pid, paused
 from tests.support.cluster import Cluster, eventually, request
 from tests.support.engines import leader_of, until
@@ -79,6 +80,52 @@ def test_handle_waits_for_a_restarting_server(tmp_path):
                 cluster.start(1)
                 assert waiting.result() == count
         assert cluster.nodes[1].alive
+
+
+def test_worker_boots_while_the_server_of_a_member_is_down(tmp_path):
+    async def boot(path):
+        async with dengine.connect_async(path) as engine:
+            await asyncio.to_thread(cluster.start, 1)
+            return await engine.get("k", timeout=WAIT_S)
+
+    with Cluster(tmp_path) as cluster:
+        path = cluster.nodes[1].data
+        cluster.kill(1)
+        with dengine.connect(path) as store:
+            with pytest.raises(UnavailableError, match="dengine serve"):
+                store.put("k", "v", timeout=0.1)
+            assert helpers(tmp_path) == []
+            cluster.start(1)
+            store.put("k", "v", timeout=WAIT_S)
+        assert cluster.terminate(1) == 0
+        assert asyncio.run(boot(path)) == b"v"
+
+
+def test_worker_that_comes_first_creates_no_separate_store(tmp_path):
+    cluster = Cluster(tmp_path)
+    path = cluster.join(4).data
+    with cluster.spawn(4) as server:  # it waits for a peer to tell it the cluster's ID
+        eventually("it has marked the directory", (path / "dengine-serve").exists, WAIT_S)
+        server.kill()
+    with dengine.connect(path) as store, pytest.raises(UnavailableError, match="dengine serve"):
+        store.put("k", "v", timeout=0.1)
+    assert os.listdir(path) == ["dengine-serve"]
+
+
+@pytest.mark.parametrize("command", ["restore", "import"])
+def test_directory_from_init_awaits_the_server_and_counts_as_empty(tmp_path, command):
+    with dengine.open(tmp_path / "old") as store:
+        store["k"] = "v"
+        backup = store.snapshot()
+    (export := tmp_path / "keys.jsonl").write_text('{"key": "k", "value": "v"}\n')
+    assert invoke("init", tmp_path, "--nodes", "1", "--force").exit_code == 0
+    path = tmp_path / "db/n1"
+    with dengine.connect(path) as store, pytest.raises(UnavailableError, match="dengine serve"):
+        store.put("k", "v", timeout=0.1)
+    arguments = (backup, path) if command == "restore" else (export, "--dir", path)
+    assert invoke(command, *arguments).exit_code == 0
+    with dengine.connect(path) as store:
+        assert store["k"] == b"v"
 
 
 def test_value_limit_of_a_server_is_only_for_http(tmp_path):
