@@ -1,6 +1,7 @@
 """A node's data directory.
 
     DIR/lock        held while a process has the directory open, see _system/dirlock.py
+    DIR/lock.holder where others may not see that lock, see holder_mark.py
     DIR/meta        identity and hard state, see _core/disk/hard_state.pxd
     DIR/log/        segments, see _core/disk/segments.pxd
     DIR/snapshot/   see _core/snapshot/file.pxd
@@ -39,6 +40,7 @@ from dengine._core.node.open import last_intact_index, open_driver
 from dengine._core.snapshot.file import SnapshotWriter, snapshot_name
 from dengine._model.names import SOCKET_FILE
 from dengine._node.downtime import Downtime, read_offsets, write_offsets
+from dengine._node.holder_mark import HolderMark
 from dengine._node.missing_files import MissingFiles
 from dengine._system import cgroups
 from dengine._system.backend import PORTABLE, needs_linux
@@ -267,6 +269,7 @@ class Directory:
         self.path = self.files.path  # for messages
         self._name = printable(self.path)
         self._lock = Lock(self.files)
+        self._holder = HolderMark(self.files)
         self.missing_files = MissingFiles(self.files)
         self._closing = False
         self._closer: threading.Thread | None = None  # a snapshot thread that called `close`
@@ -282,6 +285,7 @@ class Directory:
             for name in SUBDIRECTORIES:
                 self.files.make_directory(name)
             self._lock.acquire()
+            self._holder.acquire()
             self.owner = owner_of(self.files.stat("meta"))
             with contextlib.suppress(OSError, LockedError):  # only `listen` depends on it
                 self._remove_stale_socket()
@@ -391,6 +395,8 @@ class Directory:
             except FormatError:
                 control.close(driver)
                 raise
+        driver.mark = self._holder.mark
+        self._holder.on_lost = lambda: self._on_taken_over(driver)
         self.downtime = Downtime(
             driver, self.files, setup.boot_id, setup.count_downtime, default=driver.core.single_node
         )
@@ -403,6 +409,13 @@ class Directory:
                 setup.memory_bytes, cgroups.memory_files(), os.fsencode(f"{cgroups.PROC}/meminfo")
             )
         return driver
+
+    def _on_taken_over(self, driver: Driver) -> None:
+        """End the snapshot threads, and let a step stop the node."""
+        self._closing = True
+        if driver.loop is None:
+            driver.run()
+        driver.resume()
 
     def last_intact_index(self, setup: Setup) -> int:
         """Return the last index that a repair would keep."""
@@ -480,7 +493,7 @@ class Directory:
             finally:
                 self._threads.pop(work, None)
                 if self._closer is threading.current_thread():
-                    self._lock.release()
+                    self._unlock()
         if work.complete:
             log.info(
                 "snapshot at entry %d is complete: %d bytes in %.1f s",
@@ -544,15 +557,22 @@ class Directory:
         if owner and (problem := chown_tree(self.files, owner)):
             log.warning("%s", problem)
         if own not in self._threads.values():  # garbage collection may close from a snapshot thread
-            self._lock.release()
+            self._unlock()
         else:
             self._closer = own
         if interrupt is not None:
             raise interrupt
 
+    def _unlock(self) -> None:
+        try:
+            self._holder.release()
+        finally:
+            self._lock.release()
+
     def _after_fork(self) -> None:
         """Drop the parent's lock and threads."""
         self._closing = True
+        self._holder = HolderMark(self.files)
         self.owner = None
         self._threads.clear()
         self.close_socket(remove=False)

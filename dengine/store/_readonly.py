@@ -14,6 +14,7 @@ from dengine._model.interrupts import pass_interrupt
 from dengine._model.names import SOCKET_FILE
 from dengine._node.datadir import read_meta, refuse_empty_member, setup_of
 from dengine._node.downtime import Downtime
+from dengine._node.holder_mark import watch_mark
 from dengine._recipes.leases import Renewer
 from dengine._system.dirlock import LockTimeout, printable, shared_lock
 from dengine._system.files import Files
@@ -83,6 +84,7 @@ def load(path: str, lock_timeout: float) -> Driver:
     while True:
         try:
             with Files(os.path.abspath(path)) as files, shared_lock(files):
+                watch_mark(files)
                 return load_locked(files)
         except LockedError as error:
             if is_first and os.path.exists(os.path.join(path, SOCKET_FILE)):

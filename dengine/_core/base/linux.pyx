@@ -179,6 +179,11 @@ def sealed_memory(long size) -> int:
     raise OSError(error, os.strerror(error))
 
 
+def has_private_locks(int fd) -> bool:
+    cdef long fs_type = fs_type_of(fd)
+    return fs_type in (FUSE, PLAN9, VIRTUALBOX)
+
+
 def hold_until_exit(size_t address) -> bool:
     cdef RobustFutex *futex = <RobustFutex *>address
     futex[0] = RobustFutex(syscall(SYS_gettid), &futex.head, &futex.entry,

@@ -98,8 +98,10 @@ def transfer_leadership(Driver driver not None, uint64_t to=0) -> int:
 def close(Driver driver not None):
     """Shut down cleanly: sync the log, update the sync watermark and complete all waiters."""
     cdef Core core = driver.core
-    cdef bint broken = core.failed is not None
     driver.on_fatal = None
+    if driver.mark is not None:
+        driver.run()                            # which stops the node if that is lost
+    cdef bint broken = core.failed is not None
     driver.stop(ClosedError("the node was closed; open it again to continue"))
     try:
         if not broken:

@@ -2,6 +2,7 @@ import asyncio
 from collections.abc import Callable
 
 from dengine._core.base.interfaces import Work
+from dengine._core.disk.mark import Mark
 from dengine._core.node.core import Core
 from dengine._core.node.membership import Membership
 from dengine._core.node.requests import Requests
@@ -11,6 +12,7 @@ class Driver:
     """Drives the core of one node. Created by `open.open_driver`."""
 
     loop: asyncio.AbstractEventLoop | None
+    mark: Mark | None
     on_results: Callable[[], None] | None
     on_commands: Callable[[], object] | None
     on_fatal: Callable[[Exception], None] | None

@@ -36,7 +36,7 @@ from dengine._core.store.published cimport hold_readers
 from dengine._core.store.state cimport ReplicatedState
 from dengine._core.store.versions cimport LIVE_VERSION
 
-from dengine.errors import Error, InvariantError, StorageError, out_of_memory
+from dengine.errors import Error, InvariantError, LockedError, StorageError, out_of_memory
 
 cdef extern from "Python.h":
     int PyGC_Disable()
@@ -110,10 +110,14 @@ cdef class Driver:
         try:
             if likely(core.failed is None):
                 self.detect_pause(now)
+                if unlikely(self.mark is not None):     # before writing
+                    self.mark.check()
                 self.reap(now)                  # 1
                 self.tick_if_due(now)           # 2
                 self.take_requests(now)         # 3
                 more = self.process_ready(now)  # 4
+                if unlikely(self.mark is not None):     # and before acknowledging
+                    self.mark.check()
                 more |= self.apply()            # 5
                 if unlikely(core.state.switched_at):
                     self.report_switch()
@@ -453,7 +457,8 @@ cdef class Driver:
             return 0
         core.failed = STOPPING                  # set first: the code below may release the GIL
         hold_readers(core.table)
-        if isinstance(error, InvariantError) and load_acquire(&core.log.sync_state.failed) == 0:
+        if isinstance(error, (InvariantError, LockedError)) and (
+                load_acquire(&core.log.sync_state.failed) == 0):
             store_release(&core.log.sync_state.failed, ENOTRECOVERABLE)     # drop queued writes
         if isinstance(error, MemoryError) and not isinstance(error, Error):
             error = out_of_memory()

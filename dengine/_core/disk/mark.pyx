@@ -1,0 +1,54 @@
+"""Renews the mark of a directory's holder. See dengine/_node/holder_mark.py.
+
+A step renews it too if a pause has made it old, so this runs no Python code and keeps the GIL.
+"""
+from os import fsencode
+
+from libc.errno cimport ENOENT
+from libc.stdint cimport uint64_t
+
+from dengine._core.base.interfaces cimport Io, iovec
+from dengine._core.base.kernel cimport kernel_at
+
+cdef extern from "<fcntl.h>" nogil:
+    int O_RDWR, O_CLOEXEC, O_NOFOLLOW
+
+
+cdef class Mark:
+    cdef const Io *io
+    cdef bytes path
+    cdef uint64_t valid_us                  # no opener takes over this soon after a renewal
+    cdef uint64_t until_us
+    cdef uint64_t written                   # 0 while the file is empty
+    cdef uint64_t next
+    cdef object error                       # raised once it is lost
+    cdef bint is_lost
+
+    def __init__(self, files, str name not None, uint64_t first, double valid_s, error):
+        self.io = kernel_at(files)
+        self.path = fsencode(f"{files.path}/{name}")
+        self.next = first
+        self.valid_us = <uint64_t>(valid_s * 1e6)
+        self.error = error
+
+    def check(self):
+        if self.io.now_us(self.io.ctx) > self.until_us and not self.renew():
+            raise self.error
+
+    cpdef bint renew(self) noexcept:
+        """Open the file each time, so that no cache hides a change."""
+        cdef const Io *io = self.io
+        cdef uint64_t found = 0
+        cdef iovec part = iovec(&self.next, sizeof(self.next))
+        cdef uint64_t now_us = io.now_us(io.ctx)
+        cdef int fd = io.open(io.ctx, self.path, O_RDWR | O_CLOEXEC | O_NOFOLLOW, 0)
+        self.is_lost |= fd == -ENOENT           # other errors may pass, as a lack of descriptors
+        if fd >= 0:
+            if io.pread(io.ctx, fd, &found, sizeof(found), 0) >= 0:
+                self.is_lost |= found != self.written
+            if not self.is_lost and io.pwritev(io.ctx, fd, &part, 1, 0) > 0:
+                self.written = self.next
+                self.next += 1
+            io.close(io.ctx, fd)
+        self.until_us = 0 if self.is_lost else now_us + self.valid_us
+        return not self.is_lost
