@@ -37,7 +37,7 @@ from dengine._core.base.kernel import free_bytes
 from dengine._core.inspect.reader import PAGE, slot
 from dengine._core.node import control, restore, status
 from dengine._core.node.open import last_intact_index, open_driver
-from dengine._core.snapshot.file import SnapshotWriter, snapshot_name
+from dengine._core.snapshot.file import SnapshotWriter
 from dengine._model.names import SOCKET_FILE
 from dengine._node.downtime import Downtime, read_offsets, write_offsets
 from dengine._node.holder_mark import HolderMark
@@ -528,11 +528,6 @@ class Directory:
             if (found := self.files.stat(f"{each}/{name}"))
         )
 
-    def newest_snapshot(self, driver: Driver) -> str:
-        """Return the name of the latest snapshot in `files`, or "" if there is none."""
-        index = status.report(driver)["snapshot"]
-        return f"snapshot/{snapshot_name(index)}" if index else ""
-
     def path_of(self, name: str) -> str:
         """Return the current path of a file, for the application. Raise StorageError."""
         try:
@@ -577,29 +572,6 @@ class Directory:
         self._threads.clear()
         self.close_socket(remove=False)
         self._lock.release()
-
-
-class SnapshotRequest:
-    """A request for a snapshot of the applied state. The caller must keep the driver running."""
-
-    def __init__(self, driver: Driver) -> None:
-        self._driver = driver
-        self._failed = self._failures()
-        self._target = control.request_snapshot(driver)
-
-    def _failures(self) -> int:
-        return status.report(self._driver)["counters"]["snapshots_failed"]
-
-    def done(self) -> bool:
-        """Return whether the snapshot is complete. Raise StorageError if it failed."""
-        if status.report(self._driver)["snapshot"] >= self._target:
-            return True
-        if self._driver.core.failed is not None or self._failures() > self._failed:
-            raise StorageError(
-                "the snapshot could not be written; see the log for the reason, "
-                "then free disk space or repair the disk"
-            )
-        return False
 
 
 def all_closed() -> bool:

@@ -20,6 +20,7 @@ from dengine._node.datadir import Directory, setup_of
 from dengine._node.diagnostics import Diagnostics, opening
 from dengine._node.join import identify
 from dengine._node.no_machines import run_without_machines
+from dengine._node.snapshot_request import SnapshotRequest, newest_snapshot
 from dengine._node.sole_member import QueryOnlyPeer, SoleMember
 from dengine._node.transport import HANDSHAKE_S, dial, listen
 from dengine._security.tls import hosts_in, identity_of, is_for, is_of_node
@@ -635,7 +636,7 @@ class Node:
         if self._machines is not None:
             await self._machines.save()
         ended: asyncio.Future[None] = self.loop.create_future()
-        self._snapshot_requests.append((SnapshotRequest(self.driver), ended))
+        self._snapshot_requests.append((SnapshotRequest(self.driver, self.files), ended))
         await ended
 
     def _check_snapshot_requests(self) -> None:
@@ -652,7 +653,7 @@ class Node:
 
     def newest_snapshot(self) -> str:
         """Return the name of the latest snapshot in the directory, or "" if there is none."""
-        return self.directory.newest_snapshot(self.driver)
+        return newest_snapshot(self.driver)
 
     @property
     def files(self) -> Files:

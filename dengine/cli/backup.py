@@ -27,6 +27,7 @@ from dengine._fsck.scan import lock_holder
 from dengine._model.names import HOLDER_FILE, SERVED_FILE
 from dengine._node.datadir import Directory, Setup, setup_of
 from dengine._node.downtime import Offsets, write_offsets
+from dengine._node.snapshot_request import SnapshotRequest, newest_snapshot
 from dengine._system import stdio
 from dengine._system.backend import fsync
 from dengine._system.dirlock import sync_directory
@@ -232,11 +233,11 @@ def open_snapshot(directory: str, allow_stale: bool) -> BinaryIO:
                 report_stale(directory, allow_stale)
             return open(shared.snapshot(), "rb")
     with open_store(directory) as (data_dir, store):
-        saving = SnapshotRequest(store._driver)
+        saving = SnapshotRequest(store._driver, data_dir.files)
         while not saving.done():
             store._driver.run()
             time.sleep(SNAPSHOT_POLL_S)
-        return open(data_dir.newest_snapshot(store._driver), "rb", opener=data_dir.files.open)
+        return open(newest_snapshot(store._driver), "rb", opener=data_dir.files.open)
 
 
 @contextmanager

@@ -22,8 +22,9 @@ from dengine._core.node import control, status
 from dengine._local.ranges import Range
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import Bytes, Consistency, Item, Page, item_of, public
-from dengine._node.datadir import Directory, SnapshotRequest, setup_of
+from dengine._node.datadir import Directory, setup_of
 from dengine._node.no_machines import run_without_machines
+from dengine._node.snapshot_request import SnapshotRequest, newest_snapshot
 from dengine._recipes.backend import MachineCalls, QueuePosition, WatchedKeys
 from dengine._recipes.interfaces import MachineProxy, Watch
 from dengine._recipes.leases import Renewer
@@ -181,12 +182,12 @@ class Store(LocalStore, BaseStore):
         self.check()
         if self._runner is not None:
             self._runner.save(self)
-        saving = SnapshotRequest(self._driver)
+        saving = SnapshotRequest(self._driver, self._directory.files)
         try:
             while not saving.done():
                 self._driver.run()
                 time.sleep(SNAPSHOT_POLL_S)
-            return self._directory.path_of(self._directory.newest_snapshot(self._driver))
+            return self._directory.path_of(newest_snapshot(self._driver))
         except StorageError:
             self.check()  # raises ClosedError if the store was closed meanwhile
             raise

@@ -17,7 +17,7 @@ import dengine
 from dengine import Engine, Store
 from dengine._core.shared.table import NodeTable
 from dengine._node import datadir, resolver, transport
-from dengine._node.datadir import SnapshotRequest
+from dengine._node.snapshot_request import SnapshotRequest
 from dengine._server import service
 from dengine._system.dirlock import Lock
 from dengine.errors import ClosedError, RequestError

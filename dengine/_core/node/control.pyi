@@ -19,8 +19,14 @@ def start(driver: Driver, event_fd: int) -> None:
 def attach(driver: Driver, loop: asyncio.AbstractEventLoop) -> None:
     """Run the driver on `loop`, which must belong to the calling thread."""
 
-def request_snapshot(driver: Driver) -> int:
+def request_snapshot(driver: Driver, is_missing: bool = False) -> int:
     """Request a snapshot in the next step, and return the minimum index that it will include."""
+
+def rewrite_meta(driver: Driver) -> None:
+    """Write `meta` again after it was deleted, unless a step is running. Raise StorageError."""
+
+def stop(driver: Driver, error: Exception) -> None:
+    """Stop the node with this error."""
 
 def transfer_leadership(driver: Driver, to: int = 0) -> int:
     """Start a leadership transfer to voter `to` (0: the most up-to-date) and return the target.

@@ -1,6 +1,7 @@
 """Starts, controls and closes an opened node."""
 from libc.stdint cimport uint64_t
 
+from dengine._core.base.interfaces cimport CACHE_INTACT
 from dengine._core.disk.hard_state cimport rivals_in
 from dengine._core.disk.jobs cimport load_acquire
 from dengine._core.disk.worker cimport Worker
@@ -50,16 +51,39 @@ def attach(Driver driver not None, loop):
     driver.thread = PyThread_get_thread_ident()
 
 
-def request_snapshot(Driver driver not None) -> int:
+def request_snapshot(Driver driver not None, bint is_missing=False) -> int:
     """Request a snapshot in the next step, and return the minimum index that it will include.
 
-    No snapshot is started if one is in progress or nothing was applied since the last one.
+    No snapshot is started if one is in progress, or if nothing was applied since the last one and
+    that is not missing.
     """
     cdef Core core = driver.core
-    core.checkpoint.requested = core.checkpoint.base.index != core.state.applied
+    core.checkpoint.is_missing |= is_missing
+    core.checkpoint.requested = (core.checkpoint.is_missing
+                                 or core.checkpoint.base.index != core.state.applied)
     core.checkpoint.retry_us = 0
     driver.schedule()
     return core.state.applied
+
+
+def rewrite_meta(Driver driver not None):
+    """Write `meta` again after it was deleted, unless a step is running. Raise StorageError."""
+    cdef Core core = driver.core
+    cdef int old = core.meta.fd
+    if driver.in_step or core.failed is not None or not core.flusher.has_slots(1):
+        return
+    try:
+        core.meta.save_as_new()
+    finally:
+        if core.meta.fd != old:
+            core.io.set_cache_state(core.io.ctx, core.meta.fd, CACHE_INTACT)
+            core.flusher.close(old)             # after the saves that are under way
+
+
+def stop(Driver driver not None, error not None):
+    """Stop the node with this error."""
+    driver.stop(error)
+    driver.schedule()
 
 
 def transfer_leadership(Driver driver not None, uint64_t to=0) -> int:

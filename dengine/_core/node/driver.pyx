@@ -538,7 +538,7 @@ cdef class Driver:
         if unlikely(core.meta.state.known == 0) and not raft.save and self.durable_commit():
             raft.save_again()                           # once, so that a lost log can be detected
         # If the save has to wait, so do the messages that depend on it.
-        if raft.save and core.flusher.has_slots(2) and not stuck:
+        if (raft.save or log_is_unrecorded(self)) and core.flusher.has_slots(2) and not stuck:
             self.save()
         for i in range(raft.grant_count):
             self.requests.deliver_grant(&raft.grants[i])

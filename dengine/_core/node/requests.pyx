@@ -113,6 +113,8 @@ cdef class Requests:
             return 0
         if keyed and unlikely(self.deadlines.is_late(waiter)):
             return self.core.results.add_status(waiter, NOT_PROPOSED)
+        if unlikely(self.core.lacks_files):
+            return self.core.results.add_status(waiter, NO_SPACE)
         if unlikely(self.backlog.count >= self.waiting_writes
                     or self.backlog_bytes >= self.waiting_bytes
                     or (n > LARGE_COMMAND and self.backlog_bytes        # keep space for small ones

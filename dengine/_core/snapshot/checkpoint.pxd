@@ -38,6 +38,7 @@ cdef class Checkpoint:
     cdef uint64_t retry_us                  # start no snapshot before this time
     cdef uint64_t replayed                  # nor before the log is replayed up to this index
     cdef bint requested                     # a snapshot was explicitly requested
+    cdef bint is_missing                    # the newest file is gone, so any index is worth one
     # A snapshot also follows once most of the data is gone, so that no start loads it again.
     cdef uint64_t shrink_bytes              # less deleted data is not worth it
     cdef uint64_t shrink_us                 # the delay, which `stagger` may nearly double

@@ -95,11 +95,11 @@ cdef class Checkpoint:
     cdef bint due(self, uint64_t applied, uint64_t last, uint64_t written,
                   uint64_t now_us) noexcept:
         cdef uint64_t grown = written - self.written
-        if self.writer is not None or applied == self.base.index or now_us < self.retry_us:
+        if self.writer is not None or now_us < self.retry_us:
             return False
         if self.requested:
-            return True
-        if applied < min(self.replayed, last):
+            return applied != self.base.index or self.is_missing
+        if applied == self.base.index or applied < min(self.replayed, last):
             return False
         if self.needs_second or 0 < self.shrunk_due_us <= now_us:
             return True
@@ -123,8 +123,8 @@ cdef class Checkpoint:
     cdef int end(self, uint64_t now_us) except -1:
         cdef SnapshotWriter writer = self.writer
         self.writer = None
-        if writer.index <= self.base.index and writer.complete:     # a newer one was installed
-            return self.discard(writer.index)
+        if writer.complete and writer.index + self.is_missing <= self.base.index:
+            return self.discard(writer.index)   # a newer one was installed
         if not writer.complete:
             self.failed += 1
             self.retry_us = now_us + SNAPSHOT_RETRY_US
@@ -137,10 +137,12 @@ cdef class Checkpoint:
         self.peak = self.begun_live
         self.shrunk_due_us = 0
         self.needs_second = self.begun_shrunk
-        self.indexes = [writer.index, *self.indexes[:SNAPSHOTS_KEPT - 1]]
+        self.indexes = [writer.index, *self.indexes[self.is_missing:SNAPSHOTS_KEPT - 1]]
         self.keep = self.base.index
         self.base.index = self.base.newest = writer.index
-        invariant(self.keep < self.base.index, "the log after the previous snapshot is kept")
+        invariant(self.keep < self.base.index or self.is_missing,
+                  "the log after the previous snapshot is kept")
+        self.is_missing = False
         self.base.term = writer.term
         self.base.crc = writer.last_crc
         self.size = writer.size
@@ -173,7 +175,7 @@ cdef class Checkpoint:
         self.header_crc = offer.header_crc
         self.written = written
         self.peak = self.shrunk_due_us = 0
-        self.needs_second = False
+        self.needs_second = self.is_missing = False
         return 0
 
     cdef int discard(self, uint64_t index) except -1:
