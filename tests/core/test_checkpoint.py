@@ -365,9 +365,8 @@ def test_transfer_restarts_if_the_new_leader_has_a_different_snapshot(make):
     c = make()
     node, leader = miss_large_values(c, 3)
     c.boot(node)
-    sizes = [0]
-    c.spy = lambda _, __, data: sizes.append(len(data))
-    assert c.run_until(lambda: max(sizes) > 100_000, 10 * SECOND), "the first piece is on its way"
+    c.delay_us = 20 * MS
+    assert c.run_until(lambda: received(c, node), 10 * SECOND)
     c.kill(leader)  # a transfer of leadership would take longer than the rest of the snapshot
     assert c.run_until(lambda: c.leader() >= 0, 10 * SECOND)
     c.boot(leader)

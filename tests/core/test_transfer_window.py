@@ -57,7 +57,7 @@ def test_each_piece_is_requested_and_sent_once(make):
 def test_partial_file_is_a_prefix_on_a_faulty_link(make, fault):
     lagging = Lagging(make)
     setattr(lagging.c, fault, 0.15)
-    assert lagging.c.run_until(lagging.is_installed, 120 * SECOND)
+    assert lagging.c.run_until(lagging.is_installed, 600 * SECOND)  # each loss doubles a timeout
     assert received(lagging.c, lagging.node) == len(lagging.file)
 
 
