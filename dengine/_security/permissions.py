@@ -1,7 +1,7 @@
 """Authorization: the permissions that each operation needs on its keys, on every port.
 
-The permission for each route is in dengine/_server/route_table.py. With access control off, every
-caller has all permissions.
+The permission for each route is in dengine/_server/route_table.py. Unless tokens are required, a
+caller without one has all permissions.
 """
 
 from __future__ import annotations

@@ -31,6 +31,7 @@ SECRET_BYTES = 24
 CHECK_BYTES = 3  # checksum that detects a truncated or mistyped token
 MAX_TOKENS = 10_000  # per cluster
 OPERATOR_NAME = "local"  # name of the admin token that each node creates for its operator
+OPERATOR_START = rf"{OPERATOR_NAME}\.".encode()  # matches the start of its file
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -120,6 +121,12 @@ def token_error(token: str) -> str:
     return ""
 
 
+def has_operator_token(files: Files) -> bool:
+    """Return whether an earlier start has left an operator token in the data directory."""
+    exists = files.stat(ADMIN_TOKEN_FILE) is not None
+    return exists and not files.is_foreign(ADMIN_TOKEN_FILE, OPERATOR_START)
+
+
 def create_operator_token(files: Files) -> bytes:
     """Write a new operator token to the data directory and return its hash.
 
@@ -127,7 +134,7 @@ def create_operator_token(files: Files) -> bytes:
     data. It is used to create the first token or to replace a lost one.
     """
     token = new_token(OPERATOR_NAME)
-    if files.is_foreign(ADMIN_TOKEN_FILE, rf"{OPERATOR_NAME}\.".encode()):
+    if files.is_foreign(ADMIN_TOKEN_FILE, OPERATOR_START):
         raise StorageError(
             f"{files.path}/{ADMIN_TOKEN_FILE} was not created by this node, which "
             "needs that name for its own token; move the file away"

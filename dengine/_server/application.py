@@ -11,7 +11,7 @@ from dengine._core.node import status
 from dengine._core.node.driver import Driver
 from dengine._model.arguments import CONSISTENCIES
 from dengine._node.node import Node
-from dengine._security.tokens import create_operator_token
+from dengine._security.tokens import create_operator_token, has_operator_token
 from dengine._server.gate.incidents import Origin, note_refusal, note_size
 from dengine._server.gate.memory import response_memory
 from dengine._server.http.admission import Admission
@@ -32,7 +32,7 @@ def application_server(
     config: Config,
     engine: "EngineBase",
     runner: "AsyncRunner | None",
-    admission: "Admission | None",
+    admission: Admission,
     limit: int,
     max_watches: int,
     spans: "Spans | None" = None,
@@ -40,14 +40,7 @@ def application_server(
     """Build the server of the HTTP API."""
     response_memory().pins.status = partial(status.report, engine._driver)
     router = Routes(client_routes(engine, config, max_watches, runner, admission), None, admission)
-    return http_server(
-        config,
-        limit,
-        router.find,
-        engine._driver,
-        None if admission is None else admission.guard,
-        spans,
-    )
+    return http_server(config, limit, router.find, engine._driver, admission.guard, spans)
 
 
 def http_server(
@@ -97,17 +90,18 @@ def http_server(
     )
 
 
-def create_admission(engine: "EngineBase", node: Node, config: Config) -> Admission | None:
-    """Return the access control, or None if it is off."""
-    if config.access.required:
-        admission = Admission(
-            engine,
-            create_operator_token(node.files),
-            eventual=(config.raft.read_consistency.default_policy == "EventualRead"),
-        )
-        node.on_role.append(admission.guard.invalidate)
-        return admission
-    return None
+def create_admission(engine: "EngineBase", node: Node, config: Config) -> Admission:
+    """Return the access control. A node that requires no token only renews an admin.token that it
+    already has, so that the commands which use that file keep working."""
+    required = config.access.required
+    admission = Admission(
+        engine,
+        create_operator_token(node.files) if required or has_operator_token(node.files) else b"",
+        required=required,
+        eventual=config.raft.read_consistency.default_consistency == "eventual",
+    )
+    node.on_role.append(admission.guard.invalidate)
+    return admission
 
 
 def host_names(config: Config, host: str = "") -> frozenset[str]:

@@ -240,7 +240,6 @@ class Service:
         if self.runner is not None:
             self.runner.start(engine)
         admission = create_admission(remote, self.node, self.config)
-        guard = None if admission is None else admission.guard
         self.node.driver.requests.value_bytes = self.config.limits.value_bytes
         http = application_server(
             self.config, remote, self.runner, admission, limit, max_watches, self.spans
@@ -266,7 +265,7 @@ class Service:
                         remote,
                         self.node,
                         self.config,
-                        partial(http_server, self.config, limit, guard=guard),
+                        partial(http_server, self.config, limit, guard=admission.guard),
                         limit,
                         max_watches,
                         admission,

@@ -57,8 +57,9 @@ def permission_options(command: Callable[..., None]) -> Callable[..., None]:
 def token() -> None:
     """Manage access tokens.
 
-    Tokens are enforced when access.required is set. To create the first one, authenticate with the
-    admin token in a node's data directory: --token-file DIR/admin.token.
+    Nodes check every token, but refuse requests without one only if access.required is set. To
+    create the first one there, use the token in a node's data directory: --token-file
+    DIR/admin.token.
     """
 
 

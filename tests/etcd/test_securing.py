@@ -11,6 +11,7 @@ from dengine._security.ca import CertSpec, write_certificates
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.grpc_client import Channel, needs_grpc
 from tests.etcd.harness import call
+from tests.etcd.test_grpc import watch
 from tests.etcd.test_json_over_http2 import fetch
 from tests.security.harness import token_request
 from tests.support.cluster import CONTEXTS
@@ -18,7 +19,7 @@ from tests.support.cluster import CONTEXTS
 pytestmark = [pytest.mark.long, needs_grpc]
 
 
-def test_login_returns_the_token_before_it_is_required(tmp_path: Path) -> None:
+def test_token_is_checked_before_it_is_required(tmp_path: Path) -> None:
     with Gateways(tmp_path, 1) as cluster, Channel(port := cluster.ports[1]) as channel:
         created = token_request(cluster.nodes[1].health, "", "PUT", "web", {"rights": ["read"]})
         token = created.json["token"]
@@ -27,6 +28,16 @@ def test_login_returns_the_token_before_it_is_required(tmp_path: Path) -> None:
             assert login.json["token"] == token
             assert channel("Authenticate", name="web", password=password).token == token
         assert call(port, "auth/authenticate", name="root", password="other").json["code"] == 9
+        with Channel(port, token=token) as reader, Channel(port, token="other") as proxied:
+            assert reader.start("Put", key=b"k").error()[0] == 7
+            for each in (channel, proxied):
+                each("Put", key=b"k")
+            stream = watch(channel, key=b"k")
+            assert token_request(cluster.nodes[1].health, "", "DELETE", "web").status == 200
+            assert reader.start("Range", key=b"k").error()[0] == 16
+            assert channel.start("Authenticate", name="web", password=token).error()[0] == 3
+            channel("Put", key=b"k")
+            assert stream.next().events
 
 
 @pytest.mark.parametrize("has_urls", [False, True])

@@ -31,6 +31,7 @@ class FakeNode:
     """A stub of the node interface that the health port uses."""
 
     identity = None  # no TLS
+    files = SimpleNamespace(stat=lambda name: None)  # no admin.token
     directory = SimpleNamespace(owner=None, socket=None, socket_error="this node has no directory")
 
     def __init__(self, config: object = None, loop: object = None) -> None:

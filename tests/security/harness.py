@@ -22,7 +22,7 @@ class SecuredNode(NamedTuple):
 
 
 def run_node(root: Path, required: bool) -> Iterator[SecuredNode]:
-    """Yield a node. With access control, each permission P has three tokens.
+    """Yield a node. Each permission P has three tokens.
 
     For permissions on keys, "P" is limited to PREFIX, "P-b" to "b", and "P-all" is unrestricted.
     """
@@ -38,37 +38,20 @@ def run_node(root: Path, required: bool) -> Iterator[SecuredNode]:
     ) as one:
         node = one.nodes[1]
         ports = {"HTTP": node.http, "health": node.health, "etcd": etcd}
-        tokens: dict[str, str] = {}
-        if required:
-            tokens["local"] = (node.data / "admin.token").read_text().strip()
-            for name in ("none", *PERMISSIONS):
-                tokens[name] = create_token(
-                    node.health,
-                    tokens["local"],
-                    name,
-                    {
-                        "rights": [name] * (name != "none"),
-                        "prefixes": [PREFIX] * (name in PERMISSIONS[:3]),
-                    },
-                )
-                tokens[f"{name}-all"] = create_token(
-                    node.health,
-                    tokens["local"],
-                    f"{name}-all",
-                    {"rights": [name] * (name != "none")},
-                )
-                tokens[f"{name}-b"] = create_token(
-                    node.health,
-                    tokens["local"],
-                    f"{name}-b",
-                    {
-                        "rights": [name] * (name != "none"),
-                        "prefixes": ["b"] * (name in PERMISSIONS[:3]),
-                    },
-                )
-            for name, prefix in (("locks", PREFIX), ("locks-b", "b")):
-                record = {"rights": ["read", "write"], "prefixes": [prefix]}
-                tokens[name] = create_token(node.health, tokens["local"], name, record)
+        operator = (node.data / "admin.token").read_text().strip() if required else ""
+        tokens = {"local": operator}
+
+        def create(name: str, rights: list[str], prefixes: list[str]) -> None:
+            body = {"rights": rights, "prefixes": prefixes}
+            tokens[name] = create_token(node.health, operator, name, body)
+
+        for name in ("none", *PERMISSIONS):
+            rights, has_prefix = [name] * (name != "none"), name in PERMISSIONS[:3]
+            create(name, rights, [PREFIX] * has_prefix)
+            create(f"{name}-all", rights, [])
+            create(f"{name}-b", rights, ["b"] * has_prefix)
+        for name, prefix in (("locks", PREFIX), ("locks-b", "b")):
+            create(name, ["read", "write"], [prefix])
         yield SecuredNode(ports, tokens, node.log)
 
 

@@ -7,13 +7,16 @@ import json
 import re
 from base64 import b64encode
 from collections.abc import Iterator
+from contextlib import closing
 from itertools import count
 from typing import Any, NamedTuple
+from uuid import uuid4
 
 import pytest
 
 from dengine._core.http.access import Caller, Permission
 from dengine._security.permissions import OPERATIONS, authorize_txn
+from dengine._security.tokens import new_token
 from dengine._server.http.handler import Response
 from dengine._server.route_table import HEALTH, RULES, protected
 from dengine.errors import AccessError
@@ -161,10 +164,27 @@ def test_route_requires_its_documented_permission(
         )
     for who in allowed:
         assert status_of(secured, route, who) not in REFUSED, who
+        assert status_of(unsecured, route, who) not in REFUSED, who
     for who in denied:
         status = status_of(secured, route, who)
         missing_token = 400 if route.port == "etcd" else 401  # etcd returns 400
         assert status == (missing_token if who is None else 403), who
+        assert who is None or status_of(unsecured, route, who) == 403, who
+    strangers = unsecured._replace(tokens={"unknown": new_token("read"), "proxy": f"web.{uuid4()}"})
+    assert (status_of(strangers, route, "unknown") == 401) == (route.needs != "nothing")
+    assert status_of(strangers, route, "proxy") not in REFUSED
+
+
+def test_requests_with_and_without_a_token_share_a_connection(unsecured: SecuredNode) -> None:
+    """As they do behind a proxy."""
+    limited = {"Authorization": f"Bearer {unsecured.tokens['read']}"}
+    with closing(http.client.HTTPConnection("127.0.0.1", unsecured.ports["HTTP"])) as connection:
+        for method, path in [("PUT", "/kv/shared"), ("GET", "/kv?prefix=shared")]:
+            for headers, status in [(limited, 403), ({}, 200)] * 2:
+                connection.request(method, path, headers=headers)
+                with connection.getresponse() as response:
+                    response.read()
+                    assert response.status == status
 
 
 def test_reference_lists_every_route() -> None:

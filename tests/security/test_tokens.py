@@ -109,6 +109,44 @@ def test_restarted_node_rejects_a_token_revoked_while_it_was_down(secured: Secur
 
 
 @pytest.mark.long
+def test_token_operates_the_cluster_only_if_a_leader_confirms_it(secured: SecuredCluster) -> None:
+    """The node cannot know whether the token was revoked while it was down."""
+
+    def ask(method: str, path: str, token: str) -> Answer:
+        return request(node.health, method, path, None, {"Authorization": f"Bearer {token}"})
+
+    token, node = secured.create("former", "admin"), secured.cluster.nodes[3]
+    assert ask("POST", "/admin/snapshot", token).status == 200
+    secured.cluster.terminate(3)
+    assert secured.change("DELETE", "former").status == 200
+    secured.cluster.kill(1, 2)
+    secured.cluster.start(3)
+    try:
+        refused = ask("GET", "/admin/snapshot", token)
+        assert (refused.status, "admin.token" in refused.json["detail"]) == (503, True)
+        assert ask("GET", "/admin/status", token).status == 200
+        own = (node.data / "admin.token").read_text().strip()
+        assert ask("GET", "/admin/snapshot", own).status == 200
+    finally:
+        secured.cluster.start(1, 2)
+    eventually("it is refused", lambda: ask("GET", "/admin/snapshot", token).status == 401, 30)
+    secured.cluster.wait_leader()
+
+
+@pytest.mark.long
+def test_node_that_no_longer_requires_tokens_accepts_its_own(tmp_path: Path) -> None:
+    """Commands with --dir send the admin.token that they find."""
+    cluster = Cluster(tmp_path, 1, settings={"access.required": True})
+    node = cluster.nodes[1]
+    with cluster:
+        old = (node.data / "admin.token").read_text().strip()
+    node.config.write_text(node.config.read_text().replace("required = true", "required = false"))
+    with cluster:
+        assert status_of(node.http, "PUT", old) == 401
+        assert status_of(node.http, "PUT", (node.data / "admin.token").read_text().strip()) == 200
+
+
+@pytest.mark.long
 def test_write_that_waits_for_a_leader_is_authorized_again(secured: SecuredCluster) -> None:
     """The peers are only paused, so that they return before the node gives up with a 503."""
     cluster, token = secured.cluster, secured.create("waits", "write")

@@ -39,8 +39,9 @@ cdef class Caller:
 
 @cython.final
 cdef class Guard:
-    # Authenticates requests on a port with access control. The owner supplies the callbacks.
+    # Authenticates the requests on a node's ports. The owner supplies the callbacks.
     cdef Driver driver                  # holds the token records
+    cdef readonly bint required         # otherwise a request without a token is unrestricted
     cdef object find                    # (token records, Authorization or None, names) -> Caller
     cdef readonly object names_of       # transport -> names in the client certificate
     cdef readonly object on_unknown     # handles a single-key request with an unknown token
@@ -63,7 +64,8 @@ cdef class Authorizer:
     cdef bytes site             # Sec-Fetch-Site
     cdef bytes mode             # Sec-Fetch-Mode
     cdef bytes authorization
-    cdef Guard guard            # None if access control is off
+    cdef Guard guard            # None on a server without a node
+    cdef bint is_checked        # the request has a token or needs one; set by `identify`
     cdef tuple certificate      # names in the client certificate; empty if there is none
     # The cached result of the last authentication, and the inputs it was computed from.
     cdef Caller caller
@@ -79,5 +81,12 @@ cdef class Authorizer:
             return NONE
         return self.check_origin(method)
 
+    # Set and return `is_checked`, once the head is complete.
+    cdef inline bint identify(self) except -1:
+        self.is_checked = self.guard is not None and (self.guard.required or (
+            (self.authorization is not None or self.certificate) and self.has_token()))
+        return self.is_checked
+
+    cdef bint has_token(self) except -1
     # Return the caller of the current request. Requires a guard.
     cdef Caller current_caller(self)

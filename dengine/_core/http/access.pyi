@@ -59,20 +59,25 @@ def prefix_end(prefix: bytes) -> bytes | None:
     """Return the first key after all keys with this prefix, or None if there is none."""
 
 class Guard:
-    """Authenticates requests on a port with access control.
+    """Authenticates requests on a node's ports.
 
     `find` maps the token records, the Authorization header and the client certificate's names to
-    a Caller. `names_of` extracts those names from a transport. `on_unknown` handles single-key
-    requests with an unknown token.
+    a Caller. Unless tokens are `required`, that is UNRESTRICTED for a request without one.
+    `names_of` extracts those names from a transport. `on_unknown` handles single-key requests with
+    an unknown token.
     """
 
     def __init__(
         self,
         driver: Driver,
+        required: bool,
         find: Callable[[dict[bytes, bytes], bytes | None, tuple[str, ...]], Caller],
         names_of: Callable[[asyncio.BaseTransport], tuple[str, ...]],
         on_unknown: Callable[[Any], Coroutine[None, None, None]],
     ) -> None: ...
+    @property
+    def required(self) -> bool:
+        """Whether every request needs a token."""
     @property
     def is_current(self) -> bool:
         """Whether the token records were confirmed up to date since the last leader change."""

@@ -11,7 +11,8 @@ Sec-Fetch-Site only over HTTPS or to localhost, where rebinding is not possible.
 none of these. Following a link to a node is allowed from any site.
 
 **Tokens.** A port with a guard identifies callers by token or client certificate. Token records are
-interpreted in dengine/_security/tokens.py; this module checks a Caller against a request.
+interpreted in dengine/_security/tokens.py; this module checks a Caller against a request. Unless
+tokens are required, a request without one is UNRESTRICTED, and skips all checks.
 """
 import re
 from ipaddress import ip_address
@@ -125,8 +126,9 @@ UNRESTRICTED = Caller("", ADMIN, (b"",))
 
 @cython.final
 cdef class Guard:
-    def __init__(self, Driver driver not None, find, names_of, on_unknown):
+    def __init__(self, Driver driver not None, bint required, find, names_of, on_unknown):
         self.driver = driver
+        self.required = required
         self.find = find
         self.names_of = names_of
         self.on_unknown = on_unknown
@@ -144,6 +146,8 @@ cdef class Guard:
         """Return the caller for an Authorization header and the names in a client certificate."""
         cdef Caller found = self.find(self.driver.core.state.tokens.records, authorization,
                                       certificate)
+        if found is UNRESTRICTED:
+            return found
         # Copy it: `find` may return an object that several nodes share.
         found = Caller(found.name, found.permissions, found.prefixes)
         found.driver = self.driver
@@ -156,6 +160,9 @@ cdef class Authorizer:
         self.names = names
         self.guard = guard
         self.certificate = ()
+
+    cdef bint has_token(self) except -1:
+        return self.current_caller() is not UNRESTRICTED
 
     cdef Caller current_caller(self):
         cdef dict records = self.guard.driver.core.state.tokens.records

@@ -261,9 +261,10 @@ cdef class RequestReader:
             self.parse_write_query(self.target.partition(b"?")[2])
         if unlikely(r.problem or not self.limits.keys):
             self.find_handler(method, expectation)
+        self.auth.identify()
         if unlikely(r.auth_problem):
             r.problem = r.auth_problem
-        elif unlikely(self.auth.guard is not None and not r.handled):
+        elif unlikely(self.auth.is_checked and not r.handled):
             self.check_permissions()
         self.target = None
         if unlikely(self.has_rare or r.partial or r.compressed):
@@ -438,7 +439,7 @@ cdef class RequestReader:
             value = bytes(self.body)
         if PyBytes_GET_SIZE(key) == 0:
             r.problem = EMPTY_KEY
-        elif unlikely(post is not None and self.auth.guard is not None):
+        elif unlikely(post is not None and self.auth.is_checked):
             self.detail = self.auth.current_caller().denial(WRITE, key, None)
             if self.detail is not None:
                 r.problem = FORBIDDEN
@@ -474,7 +475,7 @@ cdef class RequestReader:
                           if option is not None}
             if (b"lock" in params) != (b"token" in params):
                 raise RequestError("lock and token must be given together; nothing was changed")
-            if self.auth.guard is not None:
+            if self.auth.is_checked:
                 self.detail = self.auth.current_caller().denial(WRITE, key, params.get(b"lock"))
                 if self.detail is not None:
                     r.problem = FORBIDDEN

@@ -54,7 +54,7 @@ cdef class Slot(Waiter):
     cdef uint64_t client_expires_ms     # its Dengine-Deadline, or 0
     cdef bint fenced            # a write with a fencing token
     cdef bint has_plus          # as in Request
-    # With a guard: the Authorization header, and the token records at the last permission check.
+    # If it is checked: the Authorization header, and the token records at the last check.
     cdef bytes authorization
     cdef dict records
     cdef Caller caller          # according to those records
@@ -216,7 +216,7 @@ cdef class HttpServer:
     cdef object on_large        # the same, with a size in place of the code
     cdef object memory          # the node's ResponseMemory, or None
     cdef object names           # host names of this node, for the cross-site check
-    cdef Guard guard            # None if access control is off
+    cdef Guard guard            # None on a server without a node
     cdef Probe probe            # the probe in flight, or None
     cdef list awaiting_probe
     cdef object trace           # callback for batches of completed requests, or None

@@ -144,7 +144,8 @@ cdef class ResponseWriter:
     cdef int check_permissions(self) except -1:
         """Abort a response in progress if the caller's token has been changed or revoked."""
         cdef dict records = self.auth.guard.driver.core.state.tokens.records
-        if self.records is not records and (self.endless or self.started):
+        if (self.records is not records and self.caller is not UNRESTRICTED
+                and (self.endless or self.started)):
             if self.caller.equals(self.current_caller()):
                 self.records = records
             else:
@@ -165,7 +166,7 @@ cdef class ResponseWriter:
     def current_caller(self) -> Caller:
         """Authenticate again, against the current token records."""
         cdef Guard guard = self.auth.guard
-        if guard is None or self.records is guard.driver.core.state.tokens.records:
+        if self.caller is UNRESTRICTED or self.records is guard.driver.core.state.tokens.records:
             return self.caller
         return guard.authenticate(self.authorization, self.auth.certificate)
 
@@ -594,7 +595,6 @@ cdef class Connection(RequestSink):
 
     cdef int queue_handler(self) except -1:
         """Queue the current request for a Python handler."""
-        cdef HttpServer server = self.server
         cdef ResponseWriter writer = ResponseWriter.__new__(ResponseWriter)
         cdef Slot slot
         writer.is_http10 = (self.reader.request.shape.persistence != OMITTED
@@ -604,7 +604,7 @@ cdef class Connection(RequestSink):
             self.reader.phase = ENDED
         writer.respond = self.reader.respond
         writer.auth = self.reader.auth
-        writer.caller = UNRESTRICTED if server.guard is None else writer.auth.current_caller()
+        writer.caller = writer.auth.current_caller() if writer.auth.is_checked else UNRESTRICTED
         writer.authorization = writer.auth.authorization
         writer.records = writer.auth.records
         writer.body = b"" if self.reader.body is None else bytes(self.reader.body)
@@ -623,7 +623,7 @@ cdef class Connection(RequestSink):
         server.put_error(self.reader.request.shape, problem, self.reader.detail)
         server.counts[self.reader.request.kind][problem] += 1
         note_problem(self, problem, self.reader.request.kind, self.reader.key,
-                     self.reader.auth.caller)
+                     self.reader.auth.caller if self.reader.auth.is_checked else None)
         if unlikely(self.reader.head is not None):
             self.record_trace(self.reader.head, title(problem), 0)
         if self.first is not None:
@@ -645,7 +645,7 @@ cdef class Connection(RequestSink):
         slot.shape = self.reader.request.shape
         slot.client_expires_ms = self.reader.request.expires_ms
         slot.state = state
-        if unlikely(self.server.guard is not None):
+        if unlikely(self.reader.auth.is_checked):
             slot.authorization = self.reader.auth.authorization
             slot.records = self.reader.auth.records
             slot.caller = self.reader.auth.caller
@@ -675,7 +675,7 @@ cdef class Connection(RequestSink):
             if slot.state == QUEUED:
                 if slot is not self.first and (slot.op != GET or self.buffered > MAX_BUFFERED):
                     return 0
-                if likely(self.server.guard is None) or self.may_start(slot):
+                if likely(slot.caller is None) or self.may_start(slot):
                     self.start(slot)
             if slot.op != GET and slot.state != DONE:
                 return 0
@@ -709,7 +709,7 @@ cdef class Connection(RequestSink):
                 slot.deadline_us = self.deadline(slot)
                 if unlikely(slot.deadline_us <= now):
                     return self.finish(slot, NOT_PROPOSED, 0)
-            if unlikely(slot.op == TXN and server.guard is not None):
+            if unlikely(slot.op == TXN and slot.caller is not None):
                 return self.submit_restricted(slot, False)
         return self.submit(slot)
 
@@ -832,7 +832,7 @@ cdef class Connection(RequestSink):
         if slot.op == GET and slot is not self.first and self.buffered > MAX_BUFFERED:
             slot.state = QUEUED
             return 0
-        if unlikely(server.guard is not None) and slot.op == GET and status == OK:
+        if unlikely(slot.caller is not None) and slot.op == GET and status == OK:
             problem = self.reauthorize(slot)
             if problem:
                 return self.deny(slot, problem)

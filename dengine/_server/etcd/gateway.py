@@ -116,7 +116,7 @@ class Gateway:
         return call if method == "POST" else plain("Method Not Allowed", 405)
 
     def no_auth_api(self, request: Request) -> Response:
-        if self.admission is not None:
+        if self.operations.requires_token:
             return error_response(
                 EtcdError(
                     errors.UNIMPLEMENTED,
@@ -137,7 +137,7 @@ class Gateway:
     async def handle(self, method: Method, request: Request) -> Response | Problem:
         try:
             caller = UNRESTRICTED
-            if self.admission is not None:
+            if self.admission is not None and request.caller is not UNRESTRICTED:
                 stale = not self.admission.guard.is_current and await is_serializable(request)
                 caller = await self.operations.admit(method, request, stale=stale)
             if method.kind is Kind.WATCH:

@@ -115,7 +115,7 @@ class Grpc:
         name = method.message
         caller = UNRESTRICTED
         request = await call.receive(method.request, required=True)
-        if self.operations.admission is not None:
+        if self.may_be_restricted(call):
             caller = await self.admit(call, method, stale=is_serializable(name, request))
         if method.kind is BLOCKING:
             call.mark_endless()
@@ -142,7 +142,7 @@ class Grpc:
         gate.current().is_stream = True
         call.mark_endless()
         call.stream.start()  # some clients wait for the headers
-        if self.operations.admission is not None:
+        if self.may_be_restricted(call):
             caller = await self.admit(call, method, stale=False)
         responses: AsyncGenerator[ResponseFields, None]
         if method.kind is Kind.WATCH:
@@ -215,6 +215,11 @@ class Grpc:
             await gate.admit(gate.SMALL)
 
     # ---------------------------------------------------------------------------- authentication
+    def may_be_restricted(self, call: Call) -> bool:
+        """A connection's certificate is None until its first call has been admitted."""
+        has_none = call.stream.authorization is None and call.connection.certificate == ()
+        return self.operations.requires_token or not has_none
+
     async def admit(self, call: Call, method: Method, *, stale: bool) -> Caller:
         call.caller = await self.operations.admit(method, self.credentials(call), stale=stale)
         return call.caller
@@ -247,6 +252,7 @@ class Grpc:
                     if (
                         call.endless
                         and call.caller
+                        and call.caller is not UNRESTRICTED
                         and not call.caller.equals(self.current_caller(call))
                     ):
                         call.abort(invalid_token())

@@ -106,6 +106,7 @@ class Operations:
     ) -> None:
         self.engine = engine
         self.admission = admission
+        self.requires_token = admission is not None and admission.required
         self.cluster_id = int(node.status()["cluster_id"], 16)
         self.member_id = config.cluster.node_id
         self.slots = {name: Slots(count) for name, count in AT_ONCE.items()}
@@ -253,7 +254,9 @@ class Operations:
         rule = self.rules[method.json_path]
         if self.admission is None or rule.public:
             return UNRESTRICTED
-        caller = await self.admission.identify(request, stale=stale)
+        if not self.requires_token and request.current_caller() is UNRESTRICTED:
+            return UNRESTRICTED
+        caller = await self.admission.identify(request, rule, stale=stale)
         if caller is None:
             raise failure("NO_LEADER")
         if caller.name:
@@ -267,10 +270,8 @@ class Operations:
         """Return the token for a login. It is the same as on the other ports, and never expires."""
         password = request.password
         token = password if "." in password else f"{request.name}.{password}"
-        if self.admission is None:
-            if token_error(token.strip()):
-                raise authentication_is_off()
-            return {"token": token}  # clients log in once, and need it when it becomes required
+        if self.admission is None or (not self.requires_token and token_error(token.strip())):
+            raise authentication_is_off()
         data = token.encode(errors="replace")
         # This node may not have applied the token yet, if the token is new or after a restart.
         is_known = self.admission.guard.authenticate(data, ()).name

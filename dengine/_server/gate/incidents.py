@@ -40,7 +40,7 @@ class Origin(NamedTuple):
     """Who sent a request."""
 
     method: str  # of HTTP or gRPC
-    token: str  # its name; empty without access control
+    token: str  # its name; empty if it has none
     address: str
     target: str | bytes = ""  # the path and query of an HTTP request
 

@@ -1,7 +1,7 @@
 """Admits requests to Python handlers: identifies the caller, and applies the route's rule.
 
 Compiled code (_core/http/access.pyx) does the same for single keys. Tokens are looked up in
-dengine/_security/tokens.py. With access control off, every request is allowed.
+dengine/_security/tokens.py. A node that requires no token still checks one that it is shown.
 """
 
 from __future__ import annotations
@@ -15,10 +15,11 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
-from dengine._core.http.access import Caller, Guard
+from dengine._core.http.access import UNRESTRICTED, Caller, Guard, Permission
 from dengine._core.http.response import Problem
+from dengine._model.names import ADMIN_TOKEN_FILE
 from dengine._model.outcomes import OUTCOMES
-from dengine._security.callers import OPERATOR, find_caller, parse_authorization
+from dengine._security.callers import ANONYMOUS, OPERATOR, find_caller, parse_authorization
 from dengine._security.permissions import forbidden
 from dengine._security.tokens import OPERATOR_NAME, hashed, token_error
 from dengine._server import gate
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
     from dengine._security.tls import PeerCertificate
 
 BARRIER_S = 1.0  # timeout of the read that refreshes the token records
+OPERATING = Permission.ADMIN | Permission.BACKUP  # to change the cluster, or to copy it
 
 
 class Rule(NamedTuple):
@@ -67,25 +69,35 @@ class Admission:
     """A node's access control. `operator_hash` is the hash of its operator token, and `eventual` is
     whether reads default to eventual consistency."""
 
-    def __init__(self, engine: EngineBase, operator_hash: bytes, *, eventual: bool = False) -> None:
+    def __init__(
+        self, engine: EngineBase, operator_hash: bytes, *, required: bool, eventual: bool
+    ) -> None:
         self.engine = engine
         self.operator_hash = operator_hash
+        self.required = required
         self.eventual = eventual
         self.is_query: Callable[[Request], bool] = lambda _: False  # of a state machine
-        self.guard = Guard(engine._driver, self.find_caller, names_of, self.on_unknown)
+        self.guard = Guard(engine._driver, required, self.find_caller, names_of, self.on_unknown)
 
     def find_caller(
         self, records: dict[bytes, bytes], authorization: bytes | None, certificate: tuple[str, ...]
     ) -> Caller:
-        if authorization is not None and hmac.compare_digest(
-            self.operator_hash, hashed(parse_authorization(authorization))
-        ):
+        token = parse_authorization(authorization or b"")
+        if not self.required and token_error(token):  # the header may be meant for a proxy
+            caller = find_caller(records, None, certificate)
+            return UNRESTRICTED if caller is ANONYMOUS else caller
+        if hmac.compare_digest(self.operator_hash, hashed(token)):
             return OPERATOR
         return find_caller(records, authorization, certificate)
 
     def protect(self, rule: Rule, handler: Handler, stale: bool) -> Handler:
         """Wrap the handler with its route's rule. For `stale`, see `identify`."""
-        return handler if rule.public else partial(self.admit, rule, handler, stale)
+        if rule.public:
+            return handler
+        admit = partial(self.admit, rule, handler, stale)
+        if self.required:
+            return admit
+        return lambda request: (handler if request.caller is UNRESTRICTED else admit)(request)
 
     async def admit(
         self, rule: Rule, handler: Handler, stale: bool, request: Request
@@ -94,9 +106,9 @@ class Admission:
         may_be_stale |= request.path == PUTS_PATH  # its handler then refuses every put
         if not (may_be_stale or self.guard.is_current) and request.caller.name:
             may_be_stale = await is_eventual_txn(request)
-        caller = await self.identify(request, stale=may_be_stale)
+        caller = await self.identify(request, rule, stale=may_be_stale)
         if caller is None:
-            return no_leader(request)
+            return unconfirmed(request) if rule.permission & OPERATING else no_leader(request)
         if not caller.name:
             return unknown(request)
         try:
@@ -110,10 +122,12 @@ class Admission:
         except gate.CallerChanged:
             return await self.admit(rule, handler, stale, request)
 
-    async def identify(self, request: Request, *, stale: bool) -> Caller | None:
+    async def identify(self, request: Request, rule: Rule, *, stale: bool) -> Caller | None:
         """Return the caller, whose name is empty if it is unknown, or None if the node cannot tell
         because it has no leader. With `stale`, the local token records are good enough, even though
-        they may miss recent revocations."""
+        they may miss recent revocations. To operate the cluster, they never are."""
+        if rule.permission & OPERATING and request.current_caller().name not in ("", OPERATOR_NAME):
+            return request.current_caller() if await self.confirm(None) else None
         if not (self.guard.is_current or stale or await self.confirm()):
             return None
         caller = request.current_caller()
@@ -129,11 +143,11 @@ class Admission:
         given = [part for part in request.query.split("&") if part.startswith("consistency=")]
         return given == ["consistency=eventual"] if given else self.eventual
 
-    async def confirm(self) -> bool:
+    async def confirm(self, seconds: float | None = BARRIER_S) -> bool:
         """Refresh the token records with a linearizable read. Return whether it succeeded."""
         epoch = self.guard.epoch
         try:
-            async with asyncio.timeout(BARRIER_S):
+            async with asyncio.timeout(seconds):
                 await self.engine._pin(consistency="linearizable")
         except (Error, TimeoutError):
             return False
@@ -144,7 +158,7 @@ class Admission:
         """Respond to a single-key request whose token was unknown here when it arrived."""
 
         async def handler(request: Request) -> Response | Problem:
-            caller = await self.identify(request, stale=True)
+            caller = await self.identify(request, ANY_TOKEN, stale=True)
             if caller is None:
                 return no_leader(request)
             return retry_now(request) if caller.name else unknown(request)
@@ -189,6 +203,17 @@ def unknown(request: Request) -> Response | Problem:
 def no_leader(request: Request) -> Problem:
     """Return the problem that tells the client to retry, here or on another node."""
     return Problem.NO_LEADER if request.method in ("GET", "HEAD") else Problem.PROPOSED_NOTHING
+
+
+def unconfirmed(request: Request) -> Response:
+    row = OUTCOMES[no_leader(request).name]
+    return problem_response(
+        "No leader confirmed that the token is still valid. Nothing was changed. Retry, or use "
+        f"the {ADMIN_TOKEN_FILE} in this node's data directory, which needs no leader.",
+        row.code,
+        row.http,
+        {"Retry-After": str(row.wait_s)},
+    )
 
 
 def retry_now(request: Request) -> Response:

@@ -112,7 +112,7 @@ class Health:
         self.cluster = cluster  # cluster name
         self.engine = engine or EngineBase()  # for routes that write
         self.audit = audit or Audit(0)
-        self.access_required = admission is not None
+        self.access_required = admission is not None and admission.required
         self.metrics = Metrics(node, http)
         self.stopping = False  # if set, of the checks only /health returns 200
         self.page = Page(self.overview, lambda: self.stopping)

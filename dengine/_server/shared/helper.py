@@ -65,7 +65,7 @@ class Helper:
 
     node: Node
     runner: AsyncRunner | None = None
-    admission: Admission | None = None
+    admission: Admission
 
     def __init__(self, files: Files, options: Options, starter: socket.socket) -> None:
         self.files = files
@@ -145,8 +145,7 @@ class Helper:
                 asyncio.run_coroutine_threadsafe(self.runner.replay(self.engine), self.runner.loop)
             )
             self.runner.start(self.engine)
-        if config.access.required or self.options.health is not None:
-            self.admission = create_admission(self.engine, node, config)
+        self.admission = create_admission(self.engine, node, config)
         if self.options.health is not None:
             from dengine._server.health_port import HealthPort  # see `preload`
 
