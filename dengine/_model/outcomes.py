@@ -170,6 +170,15 @@ OUTCOMES: dict[str, OutcomeSpec] = {
         python_advice="open it again",
         client_error=NotProposedError,
     ),
+    "OTHER_CLUSTER": OutcomeSpec(
+        503,
+        "other_cluster",
+        "this node is not a member of the cluster that the client has used",
+        "use another node, and correct the addresses",
+        error=NotProposedError,
+        action=Action.RETRY,
+        wait_s=1,
+    ),
     "DISK_FULL": OutcomeSpec(
         507,
         "no_space",

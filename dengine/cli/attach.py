@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from enum import Enum, auto
 from functools import wraps
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 import click
 from click.core import ParameterSource
@@ -99,6 +99,10 @@ def with_directory(command: Callable[..., None], access: Access) -> Callable[...
     @wraps(command)
     def run(directory: str | None, endpoint: str, **arguments: object) -> None:
         if directory is None:
+            if "," in endpoint:
+                from dengine.cli.endpoints import require_one_cluster  # --dir needs no client yet
+
+                require_one_cluster(endpoint, cast(float, arguments["timeout"]))
             return command(endpoint=endpoint, **arguments)
         if access in (Access.GET, Access.SCAN):
             check_directory(directory, "endpoint")

@@ -10,11 +10,10 @@ from typing import TYPE_CHECKING
 
 from dengine import errors
 from dengine.cli.admin import open_response, urls_of
+from dengine.cli.endpoints import IDENTIFY_S, refuse_several
 
 if TYPE_CHECKING:
     from dengine.cli.responses import Status
-
-IDENTIFY_S = 1.0  # a healthy node responds at once
 
 
 def in_one_cluster(health: str, timeout: float) -> list[str]:
@@ -24,13 +23,7 @@ def in_one_cluster(health: str, timeout: float) -> list[str]:
         return urls
     with ThreadPoolExecutor(len(urls)) as pool:
         nodes = dict(pool.map(lambda url: (url, status_at(url, min(timeout, IDENTIFY_S))), urls))
-    clusters = by_cluster({url: node for url, node in nodes.items() if node.get("formed")})
-    if len(clusters) > 1:
-        groups = " and ".join(",".join(cluster) for cluster in clusters)
-        raise errors.ConfigError(
-            f"{groups} belong to different clusters: nothing was changed; list the addresses of "
-            "only one of them"
-        )
+    refuse_several(by_cluster({url: node for url, node in nodes.items() if node.get("formed")}))
     return urls
 
 

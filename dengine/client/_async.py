@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from itertools import count
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
@@ -165,7 +165,7 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
             state.calls.release()
 
     def _may_group(self, seconds: float) -> bool:
-        """A group may take a quarter of the timeout, and so may the fetch of its deadline."""
+        """A group may take a quarter of the timeout, and the wait for its deadline half."""
         return (
             seconds >= MIN_TIMEOUT_S
             and (slow_s := self._latency.slow_s) <= MAX_WAIT_S
@@ -300,7 +300,8 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
         return results[0]
 
     async def _obtain_deadline(self, seconds: float) -> None:
-        with closing(self._deadlines.obtain(self._leader.endpoints, seconds)) as steps:
+        steps = self._deadlines.obtain(self._leader.endpoints, "/kv/", seconds)
+        with closing(steps), suppress(Error):  # each put then waits for as long as it can
             for step in steps:
                 assert not isinstance(step, Connection)
                 await ready(*step)

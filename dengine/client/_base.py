@@ -56,6 +56,7 @@ class BaseClient:
         names = [*dict.fromkeys(each.host for each in self._endpoints if each.is_name)]
         for endpoint in self._endpoints:
             endpoint.names = names
+            endpoint.cluster = self._endpoints[0].cluster
         if not isinstance(timeout, (int, float)) or timeout != timeout:
             raise errors.ConfigError(f"timeout must be a number of seconds, not {timeout!r}")
         if not isinstance(silence, (int, float)) or not silence > 0:

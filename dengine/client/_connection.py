@@ -27,6 +27,7 @@ from dengine.errors import ForkedError
 
 if TYPE_CHECKING:
     from dengine.client._auth import Credentials
+    from dengine.client._cluster import Cluster
     from dengine.client._network import Network
     from dengine.client._resolver import SocketAddress
     from dengine.client._tls import TlsSocket
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
 
         name: str
         credentials: Credentials
+        cluster: Cluster
         secure: Callable[[socket.socket], TlsSocket] | None
 
     class Pool(Protocol):
@@ -60,9 +62,9 @@ CHUNK_BYTES = 1 << 16  # bytes per read
 NO_LINGER = b"".join(n.to_bytes(2 if sys.platform == "win32" else 4, sys.byteorder) for n in (1, 0))
 RAFT = b"not a dengine peer"  # a node's reply to HTTP on its Raft port
 # Header names as nodes spell them. A proxy may change their case.
-NAMES = b"""Cache-Control Content-Encoding Content-Length Content-Type Date Dengine-Deadline
-    Dengine-Revision ETag Idempotency-Key Location Retry-After Server Transfer-Encoding Vary
-    X-Accel-Buffering""".split()
+NAMES = b"""Cache-Control Content-Encoding Content-Length Content-Type Date Dengine-Cluster
+    Dengine-Deadline Dengine-Revision ETag Idempotency-Key Location Retry-After Server
+    Transfer-Encoding Vary X-Accel-Buffering""".split()
 SPELLED = frozenset(NAMES)
 SPELLING = {name.lower(): name for name in NAMES}
 
@@ -147,7 +149,8 @@ class Connection(Generic[A]):
     def start(self, request: Message, now: float) -> None:
         """Begin a request, which `advance` sends."""
         endpoint = self.address.endpoint
-        self.request = request.encode(endpoint.name, endpoint.credentials.header)
+        headers = endpoint.credentials.header + endpoint.cluster.header
+        self.request = request.encode(endpoint.name, headers)
         self.streamed = request.streamed
         self.started = self.last_activity = now
         self.sent = 0  # bytes
@@ -284,6 +287,8 @@ class Connection(Generic[A]):
         if not SPELLED.issuperset(headers):
             headers = {SPELLING.get(name.lower(), name): value for name, value in headers.items()}
         self.response = response = Response(status, headers)
+        if b"Dengine-Cluster" in headers and (status < 400 or status in (404, 412)):
+            self.address.endpoint.cluster.learn(response.header(b"Dengine-Cluster"))
         if b"Content-Encoding" in headers and (
             coding := response.header(b"Content-Encoding").lower()
         ) not in ("identity", ""):

@@ -2,6 +2,9 @@
 
 An attempt can wait in a frozen proxy, or in this machine, until the cluster has forgotten its
 Idempotency-Key. All attempts of a write carry the same deadline, which passes before that.
+
+So a write waits for a deadline, which only a node with a leader gives. It goes without one if a
+proxy refuses GET /limits, or if the link is too slow, and is then not repeated; see _retry.py.
 """
 
 from __future__ import annotations
@@ -9,30 +12,41 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from math import inf
 from typing import NamedTuple, TypeVar
 
-from dengine._model.outcomes import DEADLINE_PASSED
+from dengine._model.outcomes import DEADLINE_PASSED, OUTCOMES
 from dengine.client._commands.batch import DEFAULTS, LIMITS, Limits
-from dengine.client._commands.kv import Request
+from dengine.client._commands.kv import Request, reach
 from dengine.client._connection import Connection, Response, TransportError
 from dengine.client._endpoint import Address, Endpoint
 from dengine.client._network import Network
-from dengine.client._retry import LARGE_BYTES, DeadlinePassed, Latency, RetryLoop, Steps
-from dengine.errors import Error, UnavailableError
+from dengine.client._response import ErrorResponse
+from dengine.client._retry import (
+    DeadlinePassed,
+    Latency,
+    Reason,
+    RetryLoop,
+    Steps,
+    Target,
+    UploadTooSlow,
+    decode,
+    is_result,
+)
+from dengine.errors import Error, RequestError, UnavailableError
 
 T = TypeVar("T")
 Send = Callable[[Sequence[Endpoint], Request[T], float, list[T]], Steps[None]]
 
-FETCH_SHARE = 1 / 8  # of a write's timeout; the default leaves a node its 5 s to respond
-MAX_FETCH_S = 2.0
-FETCH_LATENCIES = 4  # at least, since a fetch that times out costs the write its open connection
-RECONNECT_LATENCIES = 3  # which the write then needs, for TCP, TLS and itself
+BRIEF_SHARE = 1 / 8  # of a write's timeout; the default leaves a node its 5 s to respond
+MAX_BRIEF_S = 2.0
+ROUND_TRIPS = 4  # for TCP, TLS, the fetch and the write
 MAX_ROUND_TRIP_S = 1.0  # a slower response has waited for something else, such as an election
-MIN_REFETCH_S = 1.0  # a write with less time left does not fetch again
+HURRIED_S = 2.0  # a shorter timeout may not allow those round trips, if their time is unknown
+WRITE_S = 0.25  # of its timeout is left for a write that has waited
+RETRY_S = 0.1  # at most, between requests to nodes without a leader
 POLL_S = 0.001  # at least, between two looks at another call's fetch
 REFRESH_SHARE = 0.75  # of a deadline's lifetime; then one call fetches the next for all others
-PAUSE_S = 1.0  # between fetches that reach a server, but bring no deadline
+PAUSE_S = 1.0  # between fetches that writes can do without
 
 
 class Offer(NamedTuple):
@@ -52,56 +66,94 @@ def offer_in(response: Response) -> Offer:
 FETCH = Request("GET", "/limits", "", b"", offer_in)
 
 
-class Fetch(RetryLoop[Offer]):
-    """Tries each address once. Only one request whose connection was lost is repeated.
+class Blocked(Exception):
+    """GET /limits reaches a server, but no node. Either a proxy refuses it, or they are down."""
 
-    It moves on from a silent address, or the write would go to a frozen proxy without a deadline.
+
+class Fetch(RetryLoop[Offer]):
+    """Repeats GET /limits until a node with a leader responds. Raises Blocked.
+
+    It moves on from a silent address within `brief` seconds, to leave the write most of its time.
     """
 
-    may_repeat = True
+    has_server = has_node = False  # one has got the request
+    asked = 0.0  # when the successful attempt began
+
+    def __init__(
+        self, network: Network, endpoints: Sequence[Endpoint], path: str, brief: float, ends: float
+    ) -> None:
+        started = network.now()
+        super().__init__(network, endpoints, ends - started, Latency(), FETCH, started)
+        self.path = path  # of the write
+        self.failures.outcome = OUTCOMES["PROPOSED_NOTHING"]
+        schedule = self.schedule
+        self.ends = schedule.deadline
+        schedule.hedge_s = min(schedule.hedge_s, brief / (len(endpoints) + 1))
+        schedule.silence_s = min(schedule.silence_s, brief)
+
+    def on_response(
+        self, address: Address, response: Response, started: float, now: float
+    ) -> Response | None:
+        if is_result(response, FETCH) and response.status == 200:
+            self.has_node = True
+            limits, header, _ = decode(FETCH, response)
+            # A query of a state machine looks like a command, and may need no leader.
+            may_be_query = limits.consistency == "eventual" and self.path.startswith("/machines/")
+            if not (header or may_be_query):
+                why = limits.unavailable or "it has no leader"
+                self.record_failure(address, Reason(f"the node gave no Dengine-Deadline: {why}"))
+                return None
+        self.asked = started
+        return super().on_response(address, response, started, now)
+
+    def on_problem(
+        self, address: Address, problem: ErrorResponse, response: Response, seconds: float
+    ) -> None:
+        self.has_server = True
+        self.has_node |= bool(problem.code)
+        super().on_problem(address, problem, response, seconds)
 
     def on_error(self, connection: Connection[Address], error: TransportError) -> None:
+        self.has_server |= error.sent
         super().on_error(connection, error)
-        if error.sent and self.may_repeat and not self.targets.has_untried():
-            self.may_repeat = False
-            others = [each for each in self.targets.tried if each is not connection.address]
-            self.targets.start_round(without=others)
 
-    def can_attempt(self, now: float) -> bool:
-        return self.targets.has_untried() and super().can_attempt(now)
+    def record_failure(self, target: Target, why: Reason, after: float = 0.0) -> None:
+        self.schedule.deadline = self.ends  # if it was to end early, the link is not to blame
+        if self.has_node:  # a write would be waiting there, and go on as soon as there is a leader
+            self.schedule.backoff_s = min(self.schedule.backoff_s, RETRY_S)
+        super().record_failure(target, why, after)
 
-    def start_round(self, now: float) -> None:
-        return None
+    def start_round(self, now: float) -> Target | None:
+        is_over = not self.in_flight or now >= self.silent_at()
+        if self.has_server and not self.has_node and is_over:
+            raise Blocked
+        return super().start_round(now)
 
     def failure(self) -> Error:
         """Leave unfinished handshakes to the write, which may have no time for new ones."""
         error = super().failure()
         for connection in [*self.in_flight.values()]:
-            if not connection.has_begun:
+            if self.schedule.deadline < self.ends and not connection.has_begun:
                 connection.address.hand_over(self.in_flight.pop(connection.fd), self.now())
         return error
 
 
 def needs_deadline(request: Request[T]) -> bool:
-    """The upload of a large body may take longer than a deadline allows."""
-    return (
-        "Idempotency-Key" in request.headers
-        and not request.is_eventual
-        and len(request.body) < LARGE_BYTES
-    )
+    """A write without an Idempotency-Key does no harm if it is applied again."""
+    return "Idempotency-Key" in request.headers and not request.is_eventual
 
 
 class Deadline(NamedTuple):
     """A deadline that new writes may use. It is immutable, because threads share it."""
 
-    header: str = ""  # empty if the nodes gave none
+    header: str = ""  # empty if a proxy has refused to give one
     refresh_at: float = 0.0
     expires: float = 0.0
     wall_expires: float = 0.0  # the monotonic clock stops while a laptop sleeps
-    waited_s: float = inf  # if its fetch timed out, after how long
 
-    def has_expired(self, now: float, wall: float) -> bool:
-        return now >= self.expires or wall >= self.wall_expires
+    def is_valid(self, network: Network) -> bool:
+        has_expired = network.now() >= self.expires or network.wall_time() >= self.wall_expires
+        return bool(self.header) and not has_expired
 
 
 class Deadlines:
@@ -115,7 +167,7 @@ class Deadlines:
         self.network = network
         self.current = Deadline()
         self.limits = DEFAULTS  # of the node that last responded to a fetch
-        self.fetch_ends = 0.0  # at the latest; 0 if none is in progress
+        self.fetch_ends = 0.0  # until then, other calls wait for the fetch in progress
 
     def is_due(self, deadline: Deadline, now: float) -> bool:
         """Return whether a write must fetch another deadline."""
@@ -129,12 +181,12 @@ class Deadlines:
         timeout: float,
         results: list[T],
     ) -> Steps[None]:
-        """Send a write. It gets a second deadline only if it is known to have failed."""
+        """Send a write. Its deadline changes only if it is known to have failed."""
         now = self.network.now()
-        try:
+        while True:
             if request.deadline is None:
-                if self.is_due(deadline := self.current, now) or not deadline.header:
-                    deadline, timeout = yield from self.obtain(endpoints, timeout)
+                if self.is_due(deadline := self.current, now):
+                    deadline, timeout = yield from self.obtain(endpoints, request.path, timeout)
                     now = self.network.now()
                 self.assign(deadline, request)
             try:
@@ -142,85 +194,118 @@ class Deadlines:
                 return
             except DeadlinePassed:
                 self.current = Deadline()
-            timeout -= self.network.now() - now
-            deadline, timeout = yield from self.obtain(endpoints, timeout)
-            self.assign(deadline, request)
-            request.may_renew = False
-            yield from send_write(endpoints, request, timeout, results)
-        except UnavailableError as error:
-            if DEADLINE_PASSED in str(error):  # later writes must not fail as well
-                self.current = Deadline()
-            raise
+                request.deadline, request.may_renew = None, False
+            except UploadTooSlow:
+                self.assign(Deadline(), request)
+            except UnavailableError as error:
+                if DEADLINE_PASSED in str(error):  # later writes must not fail as well
+                    self.current = Deadline()
+                raise
+            started, now = now, self.network.now()
+            timeout -= now - started
 
     def assign(self, deadline: Deadline, request: Request[T]) -> None:
         request.deadline = deadline.header
         request.deadline_expires = deadline.expires
-        request.refresh_deadline = self.refresh
+        request.refresh_deadline = self.refresh if deadline.header else None
 
     def refresh(
         self, endpoints: Sequence[Endpoint], request: Request[T], timeout: float
     ) -> Steps[None]:
         """Give another deadline to a write of which no byte has been sent."""
-        if timeout >= MIN_REFETCH_S:
-            deadline, _ = yield from self.obtain(endpoints, timeout)
+        request.refresh_deadline = None
+        if timeout >= HURRIED_S:
+            deadline, _ = yield from self.obtain(endpoints, request.path, timeout)
             if deadline.header:  # a stale one is safer than none
                 self.assign(deadline, request)
 
     def obtain(
-        self, endpoints: Sequence[Endpoint], timeout: float
+        self, endpoints: Sequence[Endpoint], path: str, timeout: float
     ) -> Steps[tuple[Deadline, float]]:
-        """Return the deadline for a write, and the rest of its `timeout`.
+        """Return the deadline for a write, and the rest of its `timeout`. Raises NotProposedError.
 
-        Only one call fetches at a time. The others poll, which works alike in threads and tasks,
-        and one of them takes over if that call is cancelled.
+        One call fetches, and the others poll, which works alike in threads and tasks. They take
+        over if it is cancelled or slow.
         """
         network = self.network
         now = started = network.now()
-        seconds = self.fetch_seconds(timeout)
-        while (self.is_due(deadline := self.current, now) or deadline.waited_s < seconds / 2) and (
-            left := started + seconds - now
-        ) > 0:
-            if now >= self.fetch_ends:
-                deadline = yield from self.fetch(endpoints, left)
-                break
-            if deadline.header and not deadline.has_expired(now, network.wall_time()):
-                break
-            yield (), (), min(left, max(POLL_S, (now - started) / 8))
-            now = network.now()
-        else:
-            if deadline.has_expired(now, network.wall_time()):
-                deadline = Deadline()
+        share = min(timeout * BRIEF_SHARE, MAX_BRIEF_S)
+        brief = max(share, min(self.latency.slow_s, timeout / 2))
+        seconds = timeout - min(share, max(WRITE_S, self.latency.slow_s))
+        has_time = timeout >= ROUND_TRIPS * min(self.latency.shortest, MAX_ROUND_TRIP_S)
+        while self.is_due(deadline := self.current, now):
+            is_valid = deadline.is_valid(network)
+            if not has_time or (is_valid and now < self.fetch_ends):
+                return deadline if is_valid else Deadline(), timeout - (now - started)
+            if now < min(self.fetch_ends, started + brief):
+                yield (), (), max(POLL_S, (now - started) / 8)
+                now = network.now()
+                continue
+            try:
+                self.fetch_ends = now + brief
+                if is_valid:
+                    deadline = yield from self.renew(deadline, endpoints, path, brief)
+                else:
+                    deadline = yield from self.fetch(endpoints, path, brief, started + seconds)
+            finally:
+                self.fetch_ends = 0.0
+            break
         return deadline, timeout - min(network.now() - started, seconds)  # more: it was blocked
 
-    def fetch_seconds(self, timeout: float) -> float:
-        """Return how long a write may wait for a deadline, or 0 to leave the fetch to another."""
-        share = min(timeout * FETCH_SHARE, MAX_FETCH_S)
-        seconds = max(share, FETCH_LATENCIES * self.latency.seconds)
-        needed = max(seconds, RECONNECT_LATENCIES * min(self.latency.shortest, MAX_ROUND_TRIP_S))
-        return seconds if seconds + needed <= timeout else 0.0
+    def renew(
+        self, old: Deadline, endpoints: Sequence[Endpoint], path: str, brief: float
+    ) -> Steps[Deadline]:
+        """Try briefly to replace a deadline that is still valid, and return the one to use."""
+        with suppress(Error, Blocked):
+            fetch = Fetch(self.network, endpoints, path, brief, self.network.now() + brief)
+            if (new := self.accept((yield from fetch.steps()), fetch)).header:
+                return new
+        self.current = old._replace(refresh_at=min(self.network.now() + PAUSE_S, old.expires))
+        return old
 
-    def fetch(self, endpoints: Sequence[Endpoint], seconds: float) -> Steps[Deadline]:
-        """Try to replace the current deadline, and return the one to use."""
-        started, wall = self.network.now(), self.network.wall_time()
-        fetch = Fetch(self.network, endpoints, seconds, Latency(), FETCH, started)
-        header, reuse_s = "", 0.0
-        try:
-            self.fetch_ends = started + seconds
-            with suppress(Error):  # the write will report it
-                self.limits, header, reuse_s = yield from fetch.steps()
-            now = self.network.now()
-            if header:
-                refresh_at = started + reuse_s * REFRESH_SHARE
-                new = Deadline(header, refresh_at, started + reuse_s, wall + reuse_s)
-                self.latency.shortest = self.latency.shortest or fetch.latency.shortest
-            elif (old := self.current).header and not old.has_expired(now, wall):
-                new = old._replace(refresh_at=min(now + PAUSE_S, old.expires))
-            elif fetch.window.attempts:
-                ends, wall_ends = now + PAUSE_S, self.network.wall_time() + PAUSE_S
-                new = Deadline("", ends, ends, wall_ends, seconds if fetch.in_flight else inf)
-            else:  # no address is reachable, so each write asks again before it is sent
-                new = Deadline()
-            self.current = new
-            return new
-        finally:
-            self.fetch_ends = 0.0
+    def fetch(
+        self, endpoints: Sequence[Endpoint], path: str, brief: float, ends: float
+    ) -> Steps[Deadline]:
+        """Wait for a deadline. Return an empty one if the write has to go without."""
+        network = self.network
+        has_reached_node = False
+        while True:
+            fetch = Fetch(network, endpoints, path, brief, ends)
+            if not self.latency.shortest and ends - network.now() < HURRIED_S:
+                fetch.schedule.end_by(network.now() + brief)
+            try:
+                return self.accept((yield from fetch.steps()), fetch)
+            except UnavailableError:
+                if fetch.schedule.deadline < fetch.ends:
+                    return Deadline()
+                raise
+            except RequestError:  # if it is a node's, the write will get it too
+                break
+            except Blocked:
+                if has_reached_node:
+                    break
+            yield from self.reach_node(endpoints, path, ends)
+            has_reached_node = True
+        until = network.now() + PAUSE_S
+        self.current = none = Deadline("", until, until, network.wall_time() + PAUSE_S)
+        return none
+
+    def reach_node(self, endpoints: Sequence[Endpoint], path: str, ends: float) -> Steps[None]:
+        """Wait until a node responds on the route of the write. Raises NotProposedError."""
+        now = self.network.now()
+        loop = RetryLoop(self.network, endpoints, ends - now, Latency(), reach(path), now)
+        loop.failures.outcome = OUTCOMES["PROPOSED_NOTHING"]
+        with suppress(RequestError):
+            yield from loop.steps()
+
+    def accept(self, offer: Offer, fetch: Fetch) -> Deadline:
+        self.limits, header, reuse_s = offer
+        self.latency.shortest = self.latency.shortest or fetch.latency.shortest
+        if not header:
+            return Deadline()
+        expires = fetch.asked + reuse_s
+        wall_expires = self.network.wall_time() + expires - self.network.now()
+        self.current = new = Deadline(
+            header, fetch.asked + reuse_s * REFRESH_SHARE, expires, wall_expires
+        )
+        return new

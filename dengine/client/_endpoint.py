@@ -10,6 +10,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from dengine.client._auth import Credentials
+from dengine.client._cluster import Cluster
 from dengine.client._connection import Connection
 from dengine.client._network import Lookup, Network
 from dengine.client._resolver import Resolved, SocketAddress, addresses_of
@@ -138,6 +139,7 @@ class Endpoint:
         """Raise ConfigError for an invalid URL."""
         self.credentials = credentials
         self.network = network
+        self.cluster = Cluster()  # its client replaces this with one for all its endpoints
         self.addresses: list[Address] = []
         if is_socket(url.strip()):
             self.host = socket_path_of(url)

@@ -15,7 +15,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Collection
 from contextlib import suppress
 from enum import Enum, auto
-from math import inf
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from dengine._model.types import Consistency
@@ -188,15 +187,13 @@ class PutGroups(Groups[Put, int | Retry]):
     async def prepare(self, calls: Collection[Put], client: Sender) -> None:
         deadlines = self.deadlines
         if deadlines.is_due(deadlines.current, deadlines.network.now()):
-            await client._obtain_deadline(min(timeout for _, _, timeout in calls))
+            await client._obtain_deadline(min(timeout for _, _, timeout in calls) / 2)
 
     async def request(
         self, calls: list[Put], results: list[int | Retry | Alone], client: Sender
     ) -> None:
         current, now = self.deadlines.current, self.deadlines.network.now()
-        if current.has_expired(now, self.deadlines.network.wall_time()):
-            return
-        if not self.deadlines.limits.puts or current.waited_s < inf:  # a call may have more time
+        if not (current.is_valid(self.deadlines.network) and self.deadlines.limits.puts):
             return
         prefix, deadline = os.urandom(16).hex(), current.header
         lost = [Retry(f"{prefix}{index}", deadline, now) for index in range(len(calls))]

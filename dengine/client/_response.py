@@ -10,6 +10,7 @@ import json
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
 
 from dengine import errors
@@ -56,6 +57,10 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
     if code == "no_json":  # from a state machine; every node would agree
         return ErrorResponse(OUTCOMES["REFUSED"], detail, lambda: errors.RequestError(detail), code)
     cause = str(problem.get("cause", ""))
+    if code == "partial_write" and isinstance(count := problem.get("count"), int):
+        return ErrorResponse(
+            OUTCOMES["REFUSED"], detail, partial(partial_write, detail, count, cause), code
+        )
     known = row_of(code, detail, cause)
     row = known or by_status(response.status)
     reason = "" if known is None else what_happened(known, detail)
@@ -80,6 +85,14 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
         return made
 
     return ErrorResponse(row, reason or detail, error, code)
+
+
+def partial_write(detail: str, count: int, code: str) -> errors.Error:
+    """Return the error of a range deletion whose later batch was rejected with this code."""
+    error = errors.PartialWriteError(detail, count)
+    row = row_of(code, "") or OUTCOMES["BAD_REQUEST"]
+    error.__cause__ = error_of(row, row.what)
+    return error
 
 
 def row_of(code: str, detail: str, cause: str = "") -> OutcomeSpec | None:

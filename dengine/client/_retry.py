@@ -12,6 +12,8 @@
 - All attempts of a write carry the same Idempotency-Key, so it is applied at most once. Nodes
   remember the key for 55 s, and no retry is sent later than RETRY_WINDOW_S after the first attempt.
   With a deadline, the nodes themselves refuse a late retry, so the window is DEADLINE_WINDOW_S.
+  A write that got no deadline is repeated only while it is known to have failed.
+- If a node of another cluster refuses the request, the loop first searches for the client's own.
 - Containers reuse addresses, so a host name is resolved again for a new connection, unless the
   address has just responded. The last addresses are used while the resolver fails or is silent.
 
@@ -28,7 +30,8 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from dengine import errors
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.outcomes import DEADLINE_PASSED, OUTCOMES, Action, Data, OutcomeSpec
-from dengine.client._commands.kv import LEADER, Request
+from dengine.client._cluster import ANY, SILENT_S
+from dengine.client._commands.kv import LEADER, Request, reach
 from dengine.client._connection import (
     MALFORMED,
     Connection,
@@ -58,6 +61,9 @@ MAX_BACKOFF_S = 1.0
 RESULTS_WITHIN = 120  # bytes of a transaction's response, before its results begin
 MAX_TIMEOUT_S = 1e9  # an infinite timeout is capped to this
 UNLIMITED_RETRY_S = 30.0  # with an infinite timeout, no new attempt starts after this
+UPLOAD_S = 15.0  # a deadline leaves this for an upload, after new writes have stopped using it
+SEARCH_PAUSE_S = 0.05  # between searches for the client's cluster
+OTHER_CLUSTER = OUTCOMES["OTHER_CLUSTER"]
 
 T = TypeVar("T")
 Target = Address | Endpoint  # the latter is a host name that has no address yet
@@ -68,6 +74,10 @@ Steps = Generator[Wait | Connection[Address], None, T]
 
 class DeadlinePassed(Exception):
     """A write needs a new deadline. All its attempts are known to have failed."""
+
+
+class UploadTooSlow(Exception):
+    """A write would arrive after its deadline. None of its attempts has been sent in full."""
 
 
 class Latency:
@@ -168,6 +178,8 @@ class RetryLoop(Generic[T]):
     It has the attempts and makes the decisions. The classes below it keep the rest of its state.
     """
 
+    stranger: Address | None = None  # where a node of another cluster has just responded
+
     def __init__(
         self,
         network: Network,
@@ -181,6 +193,7 @@ class RetryLoop(Generic[T]):
         self.now = network.now
         self.request = request
         self.latency = latency
+        self.cluster = endpoints[0].cluster
         self.schedule = Schedule(started, timeout, latency.seconds, len(endpoints))
         self.targets = Targets(endpoints)
         self.window = RetryWindow(request)
@@ -205,7 +218,9 @@ class RetryLoop(Generic[T]):
             while response is None and (now := self.now()) < (deadline := self.schedule.deadline):
                 more = self.can_attempt(now)
                 until = min(self.next_attempt_at(), deadline) if more else deadline
-                if now >= until:
+                if self.stranger and more:
+                    yield from self.find_cluster(self.stranger)
+                elif now >= until:
                     response = self.start_attempt(now)
                 elif more or self.in_flight or (self.lookups.pending and not self.fallback):
                     active = self.in_flight | self.probes.in_flight
@@ -227,23 +242,33 @@ class RetryLoop(Generic[T]):
         return decode(self.request, response)
 
     def refresh_deadline(self) -> Steps[None]:
-        """Replace a stale or missing deadline, since the write may be about to leave at last."""
+        """Replace a stale deadline, since the write may be about to leave at last."""
         request = self.request
-        while request.refresh_deadline and self.now() >= request.deadline_expires:
+        if request.refresh_deadline and self.now() >= request.deadline_expires:
             if any(each.has_begun for each in self.in_flight.values()):
                 return
-            was_reachable = self.is_reachable()
             left = self.schedule.deadline - self.now()
             yield from request.refresh_deadline(self.targets.endpoints, request, left)
             for connection in self.in_flight.values():
                 connection.start(request, connection.started)
-            if was_reachable or not self.is_reachable():  # else the outage ended during the fetch
-                return
 
-    def is_reachable(self) -> bool:
-        """Return whether the handshake of an attempt can continue."""
-        writers = [fd for fd, each in self.in_flight.items() if each.waits_to_send]
-        return bool(self.in_flight and self.network.wait(self.in_flight, writers, 0))
+    def find_cluster(self, stranger: Address) -> Steps[None]:
+        """Search until a node of the client's cluster responds, or the client has forgotten it."""
+        self.stranger = None
+        cluster = self.cluster
+        while cluster.header != ANY:
+            if (left := self.schedule.deadline - (started := self.now())) <= 0:
+                return
+            search = Search(self.network, self.targets.endpoints, self.request.path, left)
+            if (yield from search.is_successful()):
+                cluster.mark_reached()
+                return
+            cluster.mark_unreached(started, is_silent=search.has_waited())
+            yield (), (), SEARCH_PAUSE_S
+        stranger.mark_healthy()
+        self.targets.allow(stranger)
+        self.targets.start_round(without=[each.address for each in self.in_flight.values()])
+        self.schedule.resume_at(self.now())
 
     # ----------------------------------------------------------------------------------- schedule
     def can_attempt(self, now: float) -> bool:
@@ -253,9 +278,18 @@ class RetryLoop(Generic[T]):
             return False
         if self.window.attempts == 0 or not self.request.write:
             return True
+        if self.is_spent():
+            return False
         # While the write is known to have failed, avoid an attempt that would time out as unknown.
         has_time = self.schedule.deadline - now > failures.rejection_s
         return now < self.window.end and (failures.unknown or has_time)
+
+    def is_spent(self, attempt: Connection[Address] | None = None) -> bool:
+        """Return whether the write has no deadline, and another attempt of it may arrive."""
+        return self.request.deadline == "" and (
+            self.failures.unknown
+            or any(each.has_begun for each in self.in_flight.values() if each is not attempt)
+        )
 
     def next_attempt_at(self) -> float:
         """Return when the next attempt may start.
@@ -432,6 +466,9 @@ class RetryLoop(Generic[T]):
         now = self.now()
         if not connection.fully_sent and self.window.is_too_late(connection, now):
             return self.on_error(connection, TransportError("the retry could not be sent in time"))
+        if not sent and self.is_spent(connection):  # another handshake was quicker
+            self.in_flight.pop(connection.fd).abort()
+            return None
         try:
             response = connection.advance()
         except TransportError as error:
@@ -440,9 +477,20 @@ class RetryLoop(Generic[T]):
             connection.last_activity = now
         self.on_sent(connection, sent, now)
         if response is None:
+            if connection.sent > sent and self.is_too_slow(connection, now):
+                raise UploadTooSlow
             return None
         self.in_flight.pop(connection.fd).finish(response)
         return self.on_response(connection.address, response, started, now)
+
+    def is_too_slow(self, upload: Connection[Address], now: float) -> bool:
+        """Return whether, at its rate so far, the first copy of a write would arrive too late."""
+        if not self.request.deadline or (seconds := now - upload.started) < SILENCE_S:
+            return False
+        ends = upload.started + seconds * len(upload.request) / upload.sent
+        return ends > self.request.deadline_expires + UPLOAD_S and not (
+            self.failures.unknown or any(each.fully_sent for each in self.in_flight.values())
+        )
 
     def on_sent(self, connection: Connection[Address], bytes_before: int, now: float) -> None:
         if connection.sent > bytes_before:
@@ -474,6 +522,7 @@ class RetryLoop(Generic[T]):
             return None
         self.latency.record(now - started)
         address.mark_responded(started)
+        self.cluster.mark_reached()
         for slower in self.in_flight.values():
             if slower.started < started and slower.address is not address:
                 slower.address.mark_failed()
@@ -493,6 +542,8 @@ class RetryLoop(Generic[T]):
         if problem.spec.action is Action.GIVE_UP:
             self.reject(problem.error)
             return
+        if problem.code == OTHER_CLUSTER.code and self.cluster.header != ANY:
+            self.stranger = address
         self.failures.record_outcome(problem.spec, seconds)
         has_failed = not (self.failures.unknown or self.in_flight)
         if problem.reason == DEADLINE_PASSED and self.request.may_renew and has_failed:
@@ -517,7 +568,51 @@ class RetryLoop(Generic[T]):
                 failures.record_lost_response()
         for each in self.lookups.pending.values():
             failures.record(each.endpoint, Reason(f"timed out resolving {each.endpoint.host}"))
+        if failures.unknown and self.request.deadline == "":
+            failures.note = "; it was not repeated, as it got no deadline from GET /limits"
         return failures.error(self.schedule.timeout, self.window.attempts)
+
+
+class Search(RetryLoop[Response]):
+    """Asks all addresses at once, and each only once, for a node of the client's cluster."""
+
+    def __init__(
+        self, network: Network, endpoints: Sequence[Endpoint], path: str, timeout: float
+    ) -> None:
+        seconds = min(timeout, SILENT_S)
+        super().__init__(network, endpoints, seconds, Latency(), reach(path), network.now())
+        self.schedule.hedge_s = 0.0
+
+    def is_successful(self) -> Steps[bool]:
+        try:
+            yield from self.steps()
+        except errors.UnavailableError:
+            return False
+        return True
+
+    def has_waited(self) -> bool:
+        return self.now() >= self.schedule.deadline
+
+    def can_attempt(self, now: float) -> bool:
+        return self.targets.has_untried()
+
+    def next_attempt_at(self) -> float:
+        return self.schedule.next_at
+
+    def start_round(self, now: float) -> None:
+        return None
+
+    def on_response(
+        self, address: Address, response: Response, started: float, now: float
+    ) -> Response | None:
+        code = parse_error(response, False, address.url).code
+        if is_result(response, self.request) or code not in ("", OTHER_CLUSTER.code):
+            return response
+        self.record_failure(address, Reason(code))
+        return None
+
+    def reject(self, error: Callable[[], errors.Error]) -> None:
+        """Ignore an address that is a Raft port."""
 
 
 class Schedule:
@@ -643,6 +738,7 @@ class Failures:
         self.is_write = is_write
         self.reasons: dict[Target, Reason] = {}
         self.unknown = False  # an attempt may have been applied
+        self.note = ""  # follows the reasons
         # Makes an error that is final, unless another attempt succeeds.
         self.rejection: Callable[[], errors.Error] | None = None
         self.rejection_s = 0.0  # the longest that a node took to reject the request
@@ -685,7 +781,7 @@ class Failures:
             reasons = "a request got no response, and it is too late to repeat it"
         reasons = reasons or f"timeout = {timeout} expired before the first attempt"
         effect = f"{outcome.data.value}: " if outcome.data.value else ""
-        error = error_of(outcome, f"{effect}{reasons}; {advice}")
+        error = error_of(outcome, f"{effect}{reasons}{self.note}; {advice}")
         if any(why.code == OUTCOMES["NO_MORE_KEYS"].code for why in self.reasons.values()):
             error.outcome = "NO_MORE_KEYS"
         return error

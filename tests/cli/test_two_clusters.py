@@ -6,19 +6,19 @@ from pathlib import Path
 import pytest
 
 from tests.cli.invoke import dengine
-from tests.support.cluster import Cluster
+from tests.support.cluster import Cluster, Node
 
 
 @pytest.fixture(scope="module")
-def addresses(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
-    """The health ports of two single nodes, which have the same cluster name and node ID."""
+def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
+    """Two single nodes, which have the same cluster name and node ID."""
     with (
         Cluster(tmp_path_factory.mktemp("first"), 1) as first,
         Cluster(tmp_path_factory.mktemp("second"), 1) as second,
     ):
         for each in (first, second):
             assert each.put(1, "k", "v").status == 200
-        yield [f"127.0.0.1:{each.nodes[1].health}" for each in (first, second)]
+        yield [first.nodes[1], second.nodes[1]]
 
 
 @pytest.mark.long
@@ -37,11 +37,24 @@ def addresses(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
         "token revoke web --health {health}",
         "transfer --health {health}",
         "upgrade --health {health}",
+        "get k --endpoint {endpoint}",
+        "put k v --endpoint {endpoint}",
+        "lease grant 5 --endpoint {endpoint}",
+        "watch k --endpoint {endpoint}",
     ],
 )
-def test_command_refuses(addresses: list[str], tmp_path: Path, command: str) -> None:
-    fields = {"health": ",".join(addresses), "file": tmp_path / "file"}
+def test_command_refuses(nodes: list[Node], tmp_path: Path, command: str) -> None:
+    addresses = [f"127.0.0.1:{n.http if 'endpoint' in command else n.health}" for n in nodes]
+    fields = dict.fromkeys(("health", "endpoint"), ",".join(addresses)) | {
+        "file": tmp_path / "file"
+    }
     refused = dengine(*(word.format(**fields) for word in command.split()), status=2)
     assert "belong to different clusters" in refused.stderr
     assert all(address in refused.stderr for address in addresses)
     assert (refused.stdout, [*tmp_path.iterdir()]) == ("", [])
+
+
+@pytest.mark.long
+def test_two_addresses_of_one_cluster_are_accepted(nodes: list[Node]) -> None:
+    endpoint = f"127.0.0.1:1,127.0.0.1:{nodes[0].http},localhost:{nodes[0].http}"
+    assert dengine("get", "k", "--endpoint", endpoint, status=0).stdout.strip() == "v"

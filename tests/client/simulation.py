@@ -7,6 +7,7 @@ import errno
 import heapq
 import itertools
 import random
+import re
 import socket
 from collections import Counter
 from functools import partial
@@ -15,7 +16,8 @@ import msgspec
 
 from dengine.client._network import Network
 
-RETENTION_S = 30.0  # of idempotency keys
+RETENTION_S = 55.0  # of idempotency keys
+VALID_S = 41  # of a deadline
 LATE_S = 15.0  # a node drops a request that has waited longer
 REUSE_S = 1.5  # before an address gets a new owner
 PORT = 8081
@@ -34,6 +36,10 @@ class Cluster:
         self.applied = Counter()  # by path
         self.keys = {}  # until when each is remembered
         self.transactions = 0
+        self.header = name.encode().hex()
+
+    def result(self, body, **headers):
+        return response(200, body, Dengine_Revision=1, Dengine_Cluster=self.header, **headers)
 
     def apply(self, path, key):
         if self.keys.get(key, 0) <= self.world.time:
@@ -57,12 +63,19 @@ class Node:
                 world.later(0.5, self.serve, request, reply, since)
         elif fault == "dead":
             reply(None)
+        elif not re.search(rb"Cluster: (any|%b)\r" % cluster.header.encode(), request):
+            reply(response(503, {"code": "other_cluster"}, Retry_After=1))
+        elif path.endswith("?reach"):
+            reply(response(400, {"code": "bad_query"}))
         elif path == "/leader":
             role = {"id": self.id, "is_leader": self.id == cluster.leader, "consistency": "lease"}
             reply(response(200, role | {"leader_process": f"{cluster.name} {cluster.leader}"}))
         elif path == "/limits":
             limits = {"key_bytes": 4096, "consistency": "linearizable"}
-            reply(response(200, limits, Dengine_Revision=1))
+            offer = {"Dengine_Deadline": f"{world.time + VALID_S:.0f}; max-age=11"}
+            reply(cluster.result(limits, **({} if fault == "no leader" else offer)))
+        elif (given := re.search(rb"Deadline: (\d+)", request)) and int(given[1]) <= world.time:
+            reply(response(503, {"code": "not_proposed", "cause": "deadline_passed"}))
         elif fault == "no leader":
             world.later(5.0, reply, response(503, {"code": "not_proposed"}))
         elif fault == "busy":
@@ -78,7 +91,7 @@ class Node:
                 cluster.transactions += 1
                 reads = msgspec.json.decode(request.partition(b"\r\n\r\n")[2])["then"]
                 body = {"results": [{"value": each["get"]["key"]} for each in reads]}
-            result = response(200, body, Dengine_Revision=1)
+            result = cluster.result(body)
             if fault == "unknown":
                 result = response(504, {"code": "outcome_unknown"})
             delay = world.random.uniform(0.3, 4) if fault == "slow" else 0.001

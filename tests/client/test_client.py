@@ -19,7 +19,7 @@ import pytest
 from dengine import Client, errors
 from dengine._core.http.response import Problem, problem
 from dengine._core.node.peer import FAULTS
-from dengine.client._commands import kv
+from dengine.client._commands import kv, leases
 from dengine.client._connection import RAFT, Connection, Response, TransportError
 from dengine.client._deadline import Deadline
 from dengine.client._network import UNACKNOWLEDGED_MS
@@ -257,9 +257,9 @@ def url_of(listener: socket.socket) -> str:
     return f"http://127.0.0.1:{listener.getsockname()[1]}"
 
 
-def without_deadline(client):
+def with_deadline(client):
     """Make a write the first request. The fetch of a deadline would advance a scripted clock."""
-    client._deadlines.current = Deadline("", *[float("inf")] * 3)
+    client._deadlines.current = Deadline("Dengine-Deadline: 1\r\n", *[float("inf")] * 3)
     return client
 
 
@@ -267,7 +267,7 @@ def test_silent_node_does_not_use_up_the_timeout(kind, peer, silent, client_cloc
     with kind([url_of(silent), peer.url], timeout=60) as client:
         started = client_clock.now
         client_clock.silent = lambda _: client_clock.now == started
-        assert without_deadline(client).put("k", "v") == 1
+        assert with_deadline(client).put("k", "v") == 1
         assert client.get("k") == b"v"
         assert client_clock.now - started < 0.5
     kept, _ = silent.accept()
@@ -324,7 +324,7 @@ def test_no_hedged_requests_to_a_cluster_that_is_usually_slow(
         started = client_clock.now
         client_clock.silent = tick
         peer.fail = lambda _: not eventually("time passes", lambda: client_clock.now > started, 20)
-        without_deadline(client).put("k", "v")
+        with_deadline(client).put("k", "v")
     assert not other.requests
 
 
@@ -349,7 +349,7 @@ def test_write_without_a_leader_is_known_to_have_failed(kind, peer, monkeypatch,
             kind([node.url for node in nodes], timeout=1.0) as client,
             pytest.raises(errors.NotProposedError, match="nothing was changed"),
         ):
-            without_deadline(client).put("k", "v")
+            with_deadline(client).put("k", "v")
         assert sum(node.requests.count("PUT /kv/k") for node in nodes) == 2
 
 
@@ -387,15 +387,14 @@ def test_client_waits_for_a_node_to_start():
 
 
 @pytest.mark.parametrize("window", ["RETRY_WINDOW_S", "DEADLINE_WINDOW_S"])
-def test_no_retry_is_sent_after_the_retry_window(kind, peer, monkeypatch, client_clock, window):
+def test_no_retry_is_sent_after_the_retry_window(peer, monkeypatch, client_clock, window):
     """This holds however much of the timeout is left."""
     monkeypatch.setattr(f"dengine.client._retry.{window}", 0.3)
-    if window == "RETRY_WINDOW_S":
-        peer.deadlines = None
+    request = kv.put("k", "v", None) if window == "DEADLINE_WINDOW_S" else leases.revoke(1)
     times = []
     peer.fail = lambda h: times.append(client_clock.now) or drop(h)
-    with kind(peer.url, timeout=60) as client, pytest.raises(errors.OutcomeUnknownError):
-        client.put("k", "v")
+    with Client(peer.url, timeout=60) as client, pytest.raises(errors.OutcomeUnknownError):
+        client._request(request, None)
     assert len(times) > 2
     assert times[-1] - times[0] <= 0.3
 
@@ -445,7 +444,7 @@ def test_early_rejection_is_read_while_still_sending(kind, silent):
     with ThreadPoolExecutor(1) as thread, kind(url_of(silent), timeout=60) as client:
         thread.submit(refuse)
         with pytest.raises(errors.TooLargeError):
-            client.put("k", bytes(50 << 20))
+            with_deadline(client).put("k", bytes(50 << 20))
 
 
 def test_ipv6():

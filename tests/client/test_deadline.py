@@ -105,60 +105,96 @@ def test_deadline_comes_from_another_address_if_the_first_is_frozen(peer, kind):
 
 
 @pytest.mark.parametrize("offer", ["", "soon", "5; max-age=x", "9" * 30 + "; max-age=11"])
-def test_client_that_gets_no_deadline_sends_none(peer, offer):
+def test_write_is_not_sent_while_the_nodes_give_no_deadline(peer, offer, client_clock):
     carried = script(peer)
     peer.deadlines = itertools.repeat(offer)
-    with Client(peer.url) as client:
+    started = client_clock.now
+    with Client(peer.url) as client, pytest.raises(errors.NotProposedError, match="no leader"):
         client.put("k", "v")
-    assert carried == [None]
+    assert carried == []
+    assert 5.5 < client_clock.now - started <= 6
 
 
-@pytest.mark.parametrize(("timeout", "deadline"), [(30, None), (100, "1")])
-def test_write_with_time_for_few_round_trips_fetches_no_deadline(peer, timeout, deadline):
+def test_write_waits_for_the_deadline_of_a_new_leader(peer, kind, client_clock):
+    carried = script(peer, drop)
+    peer.deadlines = itertools.chain([""] * 20, peer.deadlines)
+    with kind(peer.url) as client:
+        client.put("k", "v")
+    assert carried == ["1", "1"]
+
+
+def test_slow_responses_take_no_deadline_from_a_write(peer):
     carried = script(peer)
-    with Client(peer.url, timeout=timeout) as client:
+    with Client(peer.url, timeout=30) as client:
         client._latency.seconds = 10
         client.put("k", "v")
-    assert carried == [deadline]
+    assert carried == ["1"]
 
 
-def test_write_that_skips_the_fetch_leaves_it_to_the_next(peer, client_clock):
-    carried = script(peer)
-    with Client(peer.url) as client:
-        client._latency.seconds = 10
-        client.put("k", "v", timeout=30)
-        client.put("k", "v", timeout=100)
-    assert carried == [None, "1"]
-
-
-def test_reads_and_large_writes_have_no_deadline(peer):
+def test_every_write_has_a_deadline_and_no_read(peer):
     carried = script(peer)
     with Client(peer.url, timeout=20) as client:
         client.put("k", "v")
         client.get("k")
         client.put("k", bytes(LARGE_BYTES))
-    assert carried == ["1", None, None]
+    assert carried == ["1", None, "1"]
 
 
-def test_fetch_tries_each_address_once(peer, kind):
+def refusing_limits(peer, refuse, write=lambda _: False):
+    """Make the peer a proxy that refuses GET /limits."""
+
     def fail(handler):
-        return handler.path == "/limits" and not handler.answer(503, b"<html>")
+        if handler.path == "/limits":
+            return refuse(handler) or True
+        return handler.command == "PUT" and write(handler)
 
     peer.deadlines, peer.fail = None, fail
-    with kind(peer.url, timeout=20) as client:
-        client.put("k", "v")
-    assert peer.requests == ["GET /limits", "PUT /kv/k"]
 
 
-def test_fetch_that_is_cut_off_is_repeated(peer):
+@pytest.mark.parametrize("status", [403, 404, 503, None])
+def test_write_behind_a_proxy_that_refuses_limits_is_sent_once(peer, kind, status, client_clock):
+    def refuse(handler):
+        return handler.answer(status, b"<html>") if status else drop(handler)
+
+    with kind(peer.url) as client:
+        refusing_limits(peer, refuse)
+        assert client.put("k", "v") == 1
+        refusing_limits(peer, refuse, drop)
+        with pytest.raises(errors.OutcomeUnknownError, match="not repeated"):
+            client.put("lost", "v")
+    assert peer.requests.count("PUT /kv/lost") == 1
+
+
+def test_write_without_a_deadline_is_repeated_if_it_is_known_to_have_failed(peer, client_clock):
+    def refuse_once(handler):
+        return peer.requests.count("PUT /kv/k") == 1 and not handler.problem(503, "not_proposed")
+
+    refusing_limits(peer, lambda handler: handler.answer(404, b""), refuse_once)
+    with Client(peer.url) as client:
+        assert client.put("k", "v") == 1
+
+
+def test_write_without_a_deadline_does_not_leave_a_frozen_proxy(peer, client_clock):
+    with serving() as other, Client([peer.url, other.url]) as client:
+        for each in (peer, other):
+            refusing_limits(each, lambda handler: handler.answer(404, b""), hang)
+        client_clock.silent = lambda _: "PUT /kv/k" in peer.requests
+        with pytest.raises(errors.OutcomeUnknownError):
+            client.put("k", "v")
+    assert (peer.requests + other.requests).count("PUT /kv/k") == 1
+
+
+def test_proxy_whose_nodes_are_down_is_not_taken_to_refuse_limits(peer, kind, client_clock):
     def fail(handler):
-        carried.append(script(peer))
-        return drop(handler)
+        if len(peer.requests) == 5:
+            carried.append(script(peer, lambda _: False, drop))
+        handler.answer(503, b"<html>")
+        return True
 
     peer.deadlines, peer.fail, carried = None, fail, []
-    with Client(peer.url, 20) as client:
+    with kind(peer.url) as client:
         client.put("k", "v")
-    assert carried == [["1"]]
+    assert carried == [[None, "1", "1"]], "a read that reaches a node, and two attempts"
 
 
 def test_waiters_of_a_fetch_keep_their_timeouts_and_survive_its_cancellation(peer):
@@ -168,10 +204,10 @@ def test_waiters_of_a_fetch_keep_their_timeouts_and_survive_its_cancellation(pee
             await until("it fetches", lambda: hanging)
             carried = script(peer)
             patient = asyncio.gather(*(client.put("k", "v") for _ in range(3)))
-            await client.put("k", "v", timeout=2)
+            await client.put("k", "v", timeout=10)
             first.cancel()
             await patient
-            assert carried == [None, "1", "1", "1"]
+            assert carried == ["1"] * 4
 
     hanging = []
     peer.deadlines, peer.fail = None, lambda handler: hanging.append(1) or hang(handler)
@@ -258,6 +294,24 @@ def test_fetch_does_not_take_the_time_that_a_distant_write_needs():
     for idle_s in (0, 0, 2, 2, 20, 0):
         world.sleep(idle_s)
         assert world.client.put("k", "v", timeout=1) == 1
+
+
+def test_upload_that_would_miss_its_deadline_is_sent_once_without(monkeypatch):
+    def send(sock, data):
+        world.sleep(0.1)
+        count = min(len(data), 1000)
+        sock.request += bytes(data[:count])
+        if count == len(data):
+            world.serve(sock.request, sock.deliver)
+            sock.request = b""
+        return count
+
+    monkeypatch.setattr(simulation.Socket, "send", send)
+    world = Distant()
+    for upload_s in (10, 60):
+        world.client.put("k", bytes(upload_s * 10_000))
+    assert world.carried == [1000, None]
+    assert world.time < 1000 + 10 + 60 + 5
 
 
 def offered_ms(port):

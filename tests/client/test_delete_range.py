@@ -73,3 +73,11 @@ def test_limit_and_count_with_a_real_node(url):
         assert next(iter(db.keys("long/", limit=1))) == b"long/12000"
         assert db.delete_range("long/") == 20_000
         assert db.count("long/") == 0
+
+
+def test_rejected_batch_of_one_request_is_a_partial_write(peer, kind):
+    peer.fail = lambda h: not h.problem(500, "partial_write", cause="no_space", count=10_000)
+    with kind(peer.url) as client, pytest.raises(errors.PartialWriteError) as raised:
+        client.delete_range("r/", timeout=20)
+    assert (raised.value.count, type(raised.value.__cause__)) == (10_000, errors.NoSpaceError)
+    assert len(peer.requests) == 1

@@ -261,9 +261,18 @@ def test_writes_under_a_lock() -> None:
     serving(test)
 
 
-@pytest.mark.parametrize("status", [Status.NOT_PROPOSED, Status.NO_SPACE])
-def test_partially_deleted_range_has_an_unknown_outcome(
-    monkeypatch: pytest.MonkeyPatch, status: Status
+@pytest.mark.parametrize(
+    ("status", "problem"),
+    [
+        (Status.NOT_PROPOSED, {"status": 504, "code": "outcome_unknown"}),
+        (
+            Status.NO_SPACE,
+            {"status": 500, "code": "partial_write", "cause": "no_space", "count": 2},
+        ),
+    ],
+)
+def test_partially_deleted_range_is_reported_as_such(
+    monkeypatch: pytest.MonkeyPatch, status: Status, problem: dict[str, object]
 ) -> None:
     """A rejected chunk does not undo the chunks that were already deleted."""
     monkeypatch.setattr(deletions, "DELETE_CHUNK", 2)
@@ -279,7 +288,7 @@ def test_partially_deleted_range_has_an_unknown_outcome(
             await client.run_loop()
             server.driver.fail(status)
             response = await client.response()
-            assert (response.status, response.code) == (504, "outcome_unknown")
+            assert problem.items() <= response.json.items()
             assert "2 keys were deleted" in response.json["detail"]
             client.send(request(b"DELETE", b"/kv?prefix=r/"))
             await client.run_loop()

@@ -3,6 +3,7 @@ cimport cython
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from dengine._core.http.access cimport Authorizer
+from dengine._core.http.cluster cimport ClusterName
 from dengine._core.http.response cimport Shape
 
 cdef enum Kind:                 # request types, as counted in the metrics
@@ -91,6 +92,8 @@ cdef class RequestReader:
     cdef bytes target
     cdef bytes key              # None for a POST or after an error
     cdef bytes idempotency      # Idempotency-Key of a write, or None
+    cdef bytes cluster          # Dengine-Cluster, or None
+    cdef ClusterName cluster_name       # set by the owner; None ignores that header
     # Rare headers, None if absent. `has_rare` is set if any is present.
     cdef bint has_rare
     cdef bytes accept
@@ -127,6 +130,7 @@ cdef class RequestReader:
     cdef bytes txn_command(self, bytes key, bytes value, object post)
     cdef int store_header(self, int what, bytes value) except -1
     cdef int collect_fields(self) except -1
+    cdef int check_cluster(self) except -1
     cdef int check_permissions(self) except -1
     cdef int parse_write_query(self, bytes query) except -1
     cdef int set_problem(self, int problem, object error) except -1

@@ -24,8 +24,8 @@ from dengine._core.http.response cimport (BAD_CONDITION, BAD_FRAMING, BAD_HOST, 
                                           BODY_TOO_LARGE, CLOSE, CODED_BODY, EMPTY_KEY, FORBIDDEN,
                                           HEADERS_TOO_LARGE, KEEP_ALIVE, KEY_TOO_LARGE,
                                           LINE_TOO_LONG, METHOD_KEY, METHOD_KV, NO_EXPECTATION,
-                                          NO_TOKEN, NO_UPGRADE, NONE, NOT_FOUND, PART_OF_VALUE,
-                                          TOO_BUSY, VALUE_TOO_LARGE)
+                                          NO_TOKEN, NO_UPGRADE, NONE, NOT_FOUND, OTHER_CLUSTER,
+                                          PART_OF_VALUE, TOO_BUSY, VALUE_TOO_LARGE)
 from dengine._core.store.command cimport (EXISTS, IS_REVISION, encode_delete, encode_delete_if,
                                           encode_keyed, encode_put, encode_put_if)
 
@@ -48,6 +48,7 @@ cdef enum Deferred:                 # headers that are evaluated when the head i
     FETCH_MODE
     USER_AGENT
     AUTHORIZATION
+    CLUSTER
 
 
 class Stop(Exception):
@@ -211,6 +212,9 @@ cdef class RequestReader:
         if what == IDEMPOTENCY_KEY:
             self.idempotency = value
             return 0
+        if what == CLUSTER:
+            self.cluster = value
+            return 0
         self.has_rare = True
         if what == ACCEPT:
             self.accept = value if self.accept is None else self.accept + b"," + value
@@ -261,6 +265,8 @@ cdef class RequestReader:
             self.parse_write_query(self.target.partition(b"?")[2])
         if unlikely(r.problem or not self.limits.keys):
             self.find_handler(method, expectation)
+        if self.cluster is not None:
+            self.check_cluster()
         self.auth.identify()
         if unlikely(r.auth_problem):
             r.problem = r.auth_problem
@@ -283,6 +289,21 @@ cdef class RequestReader:
                 self.fault = r.problem
                 raise Stop
             self.sink.send_continue()
+
+    cdef int check_cluster(self) except -1:
+        """Refuse a request for another cluster, whatever its token. Otherwise, have the response
+        name this one, unless the client knows its current members."""
+        cdef Request *r = &self.request
+        cdef bytes given = self.cluster
+        self.cluster = None
+        if self.cluster_name is None or not given:
+            return 0
+        if not self.cluster_name.accepts(given):
+            r.auth_problem = OTHER_CLUSTER
+            r.shape.persistence = CLOSE     # a balancer may choose another node for the next one
+        elif self.cluster_name.value and given != self.cluster_name.value:
+            r.shape.cluster = self.cluster_name.text
+        return 0
 
     cdef int check_permissions(self) except -1:
         """Authorize a single-key request. Python handlers do their own checks."""
@@ -605,6 +626,8 @@ cdef int parse_header(Request *r, bytes name, bytes value) except -1:
         if strncasecmp(p, b"idempotency-key", 15) == 0:
             r.keyed += 1
             return IDEMPOTENCY_KEY
+        if strncasecmp(p, b"dengine-cluster", 15) == 0:
+            return CLUSTER
     elif n == 16:
         if strncasecmp(p, b"dengine-deadline", 16) == 0:
             r.expires_ms = number(PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value)) or UINT64_MAX

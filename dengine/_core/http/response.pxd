@@ -51,6 +51,7 @@ cpdef enum Problem:
     TOO_MANY_WATCHES
     NO_TOKEN
     FORBIDDEN
+    OTHER_CLUSTER
     FIRST_UNNAMED               # first number for outcomes that are reached only through a Status
     PROBLEMS = 64               # capacity of the tables
 
@@ -61,8 +62,9 @@ cdef enum Persistence:          # the Connection header of a response
 
 ctypedef struct Shape:
     uint8_t persistence
-    bint head_only              # response to HEAD: no body
-    bint raw                    # send the value as application/octet-stream instead of JSON
+    uint8_t head_only           # response to HEAD: no body
+    uint8_t raw                 # send the value as application/octet-stream instead of JSON
+    const char *cluster         # the Dengine-Cluster header, which the server owns; NULL: none
 
 ctypedef struct Out:
     # A growable buffer, empty when zeroed. The owner frees `data`.

@@ -256,7 +256,7 @@ cdef int put_explained(Out *out, Shape shape, int status, str what, str cause=""
 def head_of(writer, response, size) -> bytes:
     cdef Out out = Out(NULL, 0, 0)
     try:
-        put_head(&out, STATUS_LINES[response.status], Shape(OMITTED, False, False))
+        put_head(&out, STATUS_LINES[response.status], Shape(OMITTED, False, False, NULL))
         put_header(&out, "Content-Type", response.content_type)
         put_c(&out, b"Cache-Control: no-store\r\n")
         if size is not None:
@@ -267,6 +267,8 @@ def head_of(writer, response, size) -> bytes:
             put_c(&out, b"Transfer-Encoding: chunked\r\n")
         if writer.closes:
             put_c(&out, b"Connection: close\r\n")
+        if cluster := writer.cluster:
+            put_header(&out, "Dengine-Cluster", cluster)
         for name, value in response.headers.items():
             put_header(&out, name, value)
         put_c(&out, b"\r\n")
@@ -287,9 +289,12 @@ cdef inline int put_c(Out *out, const char *text) except -1:
 
 
 cdef int put_head(Out *out, const char *line, Shape shape) except -1:
-    """Write the status line and the Date and Connection headers."""
+    """Write the status line and the Date, Dengine-Cluster and Connection headers."""
     put_c(out, line)
     put(out, date, sizeof(date))
+    if unlikely(shape.cluster != NULL):
+        put_c(out, b"\r\nDengine-Cluster: ")
+        put_c(out, shape.cluster)
     if likely(shape.persistence == OMITTED):
         return put_c(out, b"\r\n")
     if shape.persistence == CLOSE:
@@ -438,7 +443,7 @@ def title(int problem) -> tuple[int, str]:
 def problem(int which, bint head_only=False) -> bytes:
     """Return the complete response for a problem, with Connection: close."""
     cdef Out out = Out(NULL, 0, 0)
-    cdef Shape shape = Shape(CLOSE, head_only, False)
+    cdef Shape shape = Shape(CLOSE, head_only, False, NULL)
     try:
         put_problem(&out, shape, which, 0)
         return out.data[:out.size]

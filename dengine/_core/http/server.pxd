@@ -5,6 +5,7 @@ from posix.time cimport timespec
 
 from dengine._core.base.interfaces cimport Item, Waiter
 from dengine._core.http.access cimport Authorizer, Caller, Guard
+from dengine._core.http.cluster cimport ClusterName
 from dengine._core.http.request cimport KINDS, Limits, RequestReader, RequestSink
 from dengine._core.http.response cimport PROBLEMS, LargeResponse, Out, Shape
 from dengine._core.node.core cimport Core
@@ -217,6 +218,7 @@ cdef class HttpServer:
     cdef object memory          # the node's ResponseMemory, or None
     cdef object names           # host names of this node, for the cross-site check
     cdef Guard guard            # None on a server without a node
+    cdef ClusterName cluster_name       # None unless it serves keys
     cdef Probe probe            # the probe in flight, or None
     cdef list awaiting_probe
     cdef object trace           # callback for batches of completed requests, or None

@@ -37,6 +37,10 @@ class ResponseWriter:
         """Whether the response must carry Connection: close."""
 
     @property
+    def cluster(self) -> str | None:
+        """The Dengine-Cluster header that the response must carry, if any."""
+
+    @property
     def is_late(self) -> bool:
         """Whether a write with an Idempotency-Key may be too old to be recognized as a retry."""
 

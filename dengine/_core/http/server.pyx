@@ -25,6 +25,7 @@ from dengine._core.base.interfaces cimport (CONFLICT, LEASE_GONE, LINEARIZABLE, 
                                             MISSING, NOT_PROPOSED, OK, OVERLOADED, STOPPED, Outcome,
                                             likely, unlikely)
 from dengine._core.http.access cimport READ, WRITE, Authorizer, Caller, Guard
+from dengine._core.http.cluster cimport ClusterName
 from dengine._core.http.headers cimport check_preconditions
 from dengine._core.http.request cimport (BODY, CLOSING, DELETE_KEY, ENDED, GET_KEY, HEAD, IDLE,
                                          Limits, Request)
@@ -112,6 +113,12 @@ cdef class ResponseWriter:
     @property
     def closes(self) -> bool:
         return self.slot is not None and self.slot.shape.persistence == CLOSE
+
+    @property
+    def cluster(self) -> str | None:
+        if self.slot is None or self.slot.shape.cluster == NULL:
+            return None
+        return self.slot.shape.cluster.decode()
 
     @property
     def is_late(self) -> bool:
@@ -321,6 +328,7 @@ cdef class Connection(RequestSink):
         self.reader.pending_bytes = &server.pending_bytes
         self.reader.auth = Authorizer.__new__(Authorizer, server.names, server.guard)
         self.reader.find = server.find
+        self.reader.cluster_name = server.cluster_name
         server.update_clock()
         self.since = self.sent_after = server.sweeps   # a TLS handshake may precede connection_made
         if server.driver is not None:
@@ -1087,6 +1095,7 @@ cdef class HttpServer:
             sweep_ms = min(sweep_ms, <uint64_t>250)
         self.driver = driver
         self.core = None if driver is None else driver.core
+        self.cluster_name = None if driver is None else ClusterName(driver.core)
         self.find = find
         self.memory = memory
         self.on_refusal = on_refusal

@@ -31,7 +31,7 @@ from dengine._core.http.request import query_parameters
 from dengine._core.http.response import REASONS, Problem
 from dengine._model.outcomes import OUTCOMES, sentence
 from dengine._server.gate.incidents import Origin, quoted_target
-from dengine.errors import Error, RequestError, TooLargeError
+from dengine.errors import Error, PartialWriteError, RequestError, TooLargeError
 
 KEY = re.compile(r"[!-~]{1,255}")
 PUTS_PATH = "/puts"  # its Idempotency-Keys are in the body, and it never waits for a leader
@@ -147,7 +147,12 @@ def as_json(value: object, status: int = 200) -> Response:
 
 
 def problem_response(
-    why: str, code: str, status: int, headers: Mapping[str, str] | None = None, cause: str = ""
+    why: str,
+    code: str,
+    status: int,
+    headers: Mapping[str, str] | None = None,
+    cause: str = "",
+    **fields: int,
 ) -> Response:
     """Return a problem response (RFC 9457) that is not in the outcome table."""
     body = {
@@ -156,6 +161,7 @@ def problem_response(
         "status": status,
         "code": code,
         "detail": why,
+        **fields,
     }
     if cause:
         body["cause"] = cause
@@ -167,6 +173,10 @@ def problem_response(
 def error_response(error: Error, code: str) -> Response:
     """Return the problem response for an error, from the outcome table. A RequestError without a
     row there becomes a 400 with the given `code`."""
+    if isinstance(error, PartialWriteError):  # unlike after a 504, nobody should retry at once
+        why = OUTCOMES.get(getattr(error.__cause__, "outcome", ""), OUTCOMES["BAD_REQUEST"]).code
+        detail = f"{sentence(str(error))}."
+        return problem_response(detail, "partial_write", 500, cause=why, count=error.count)
     # The code and advice of EMPTY_KEY are only for the compiled routes of single keys.
     row = None if error.outcome == "EMPTY_KEY" else OUTCOMES.get(error.outcome)
     if row is None and isinstance(error, RequestError):

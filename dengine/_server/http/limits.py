@@ -20,6 +20,7 @@ class NodeLimits(msgspec.Struct):
     """The maximum sizes of a key, a value and a request body, and the cluster version (`level`).
 
     `consistency` is the default of this node's reads, and `puts` how many POST /puts takes.
+    `unavailable` says why it cannot serve, or is null.
     """
 
     key_bytes: int
@@ -28,6 +29,7 @@ class NodeLimits(msgspec.Struct):
     level: int
     consistency: str
     puts: int = MAX_PUTS
+    unavailable: str | None = None
 
 
 class Limits:
@@ -45,6 +47,7 @@ class Limits:
             self.config.http.max_body_bytes,
             state["level"],
             self.config.raft.read_consistency.default_consistency,
+            unavailable=state["unavailable"],
         )
         headers = {"Dengine-Revision": str(state["revision"])}
         if (now_ms := self.engine._driver.requests.deadlines.current_ms()) is not None:

@@ -37,6 +37,7 @@ class Limits(NamedTuple):
     key_bytes: int = MAX_KEY_BYTES
     consistency: str | None = None  # the default of its reads
     puts: int | None = None  # how many POST /puts takes
+    unavailable: str | None = None  # why the node cannot serve
 
 
 DEFAULTS = Limits()

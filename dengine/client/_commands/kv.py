@@ -58,7 +58,9 @@ class Request(Generic[T]):
     reads_only: bool = False  # although it is a POST
     is_eventual: bool = False  # its query asks for eventual consistency; see LeaderSearch.before
     own_connection: bool = False  # it leaves the open connections to other requests
-    deadline: str | None = None  # the header of all attempts, once it is chosen; see _deadline.py
+    # The header of all attempts, once it is chosen; see _deadline.py. If it is empty, the write is
+    # not repeated once it may have arrived.
+    deadline: str | None = None
     # Until a byte has been sent, `refresh_deadline` replaces it after this time.
     deadline_expires: float = inf
     refresh_deadline: Callable[..., Generator[Any, None, None]] | None = None
@@ -101,6 +103,11 @@ class Request(Generic[T]):
 
 
 LEADER = Request("GET", "/leader", "", b"", lambda response: response)
+
+
+def reach(path: str) -> Request[Response]:
+    """Return a read that proxies route like `path`, and to which any node responds at once."""
+    return Request("GET", f"{path.partition('?')[0]}?reach", "", b"", lambda response: response)
 
 
 def idempotency_header() -> str:

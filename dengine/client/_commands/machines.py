@@ -39,7 +39,9 @@ def call(
         return method.result(msgspec.msgpack.decode(response.body)["result"])
 
     check_consistency(consistency)
-    headers = idempotency_header()
+    is_query = method is not None and not method.changes
+    is_command = method is not None and method.changes
+    headers = "" if is_query else idempotency_header()
     if method is not None:
         args, named = method.for_node(args, named)
         headers += f"Accept: {MSGPACK}\r\n"
@@ -62,7 +64,8 @@ def call(
         f"Content-Length: {len(body)}\r\n{headers}",
         body,
         result,
-        is_eventual=consistency == "eventual",
+        reads_only=is_query,
+        is_eventual=consistency == "eventual" and not is_command,
     )
 
 

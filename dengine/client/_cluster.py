@@ -1,0 +1,43 @@
+"""What a client remembers of the cluster that it has used.
+
+Each request names that cluster in Dengine-Cluster, and a node of another refuses it before it has
+any effect. A restored cluster is another one too. So the client forgets its cluster once it cannot
+reach any of its nodes, and then keeps to the next one that responds.
+"""
+
+from __future__ import annotations
+
+import re
+from math import inf
+
+ANY = "Dengine-Cluster: any\r\n"
+# For how long its nodes must have been out of reach: long enough to ask a balancer several times,
+# or if an address is silent, for a busy node to respond.
+REFUSED_S = 0.25
+SILENT_S = 1.5
+
+
+class Cluster:
+    """The cluster of one client, which its endpoints share."""
+
+    header = ANY  # for a request
+    members: frozenset[str] = frozenset()  # two clusters have none in common
+    unreached_since = inf  # when the first of the searches began that have failed in a row
+
+    def learn(self, value: str) -> None:
+        """Note the header of a successful response, which lists the current members."""
+        if re.fullmatch(r"[0-9a-f.]{1,200}", value):
+            members = frozenset(value.split("."))
+            if self.header == ANY or members & self.members:
+                self.members = members
+                self.header = f"Dengine-Cluster: {value}\r\n"
+
+    def mark_reached(self) -> None:
+        self.unreached_since = inf
+
+    def mark_unreached(self, started: float, *, is_silent: bool) -> None:
+        """Note that a search, which began at `started`, has found none of its nodes."""
+        self.unreached_since = since = min(self.unreached_since, started)
+        if started - since >= (SILENT_S if is_silent else REFUSED_S):
+            self.header = ANY
+            self.unreached_since = inf
