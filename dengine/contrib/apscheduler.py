@@ -33,6 +33,7 @@ from dengine._connect import Url
 from dengine._model.arguments import Duration
 from dengine._model.interrupts import ignoring_watch_timeout
 from dengine._recipes.locks import Lock, lead
+from dengine._recipes.many import Progress
 from dengine._recipes.transact._sync import Transaction
 from dengine.contrib._backend import Backend, segment, sortable
 from dengine.errors import ClosedError, CompactedError, Error, StorageError, UnavailableError
@@ -264,8 +265,9 @@ class DengineJobStore(Backend, BaseJobStore):
             self._unrecorded.pop(key, None)
 
     def remove_all_jobs(self) -> None:
-        for key in list(self._latest.keys(self._jobs)):
-            self._replace(key[len(self._jobs) :].decode(), lambda _: None)
+        with Progress("deleted") as progress:
+            for key in list(self._latest.keys(self._jobs)):
+                progress.count += self._replace(key[len(self._jobs) :].decode(), lambda _: None)
 
     def _replace(
         self, job_id: str, new: Callable[[Any], Job | None], *, exists: bool | None = True

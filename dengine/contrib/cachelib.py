@@ -15,6 +15,7 @@ from cachelib.serializers import BaseSerializer
 
 from dengine._connect import Url
 from dengine._model.interrupts import pass_interrupt
+from dengine._recipes.many import Progress
 from dengine._values.codecs import Codec
 from dengine.cache import MAX_BYTES
 from dengine.contrib._backend import warn_once
@@ -121,6 +122,14 @@ class DengineCache(CacheBackend, BaseCache):
 
     def delete(self, key: str) -> bool:
         return self._call(FrameworkCache.delete, key)
+
+    def delete_many(self, *keys: str) -> list[Any]:
+        deleted = []
+        with Progress("deleted") as progress:
+            for key in keys:
+                deleted += super().delete_many(key)
+                progress.count = len(deleted)
+        return deleted
 
     def clear(self) -> bool:
         self._call(FrameworkCache.clear)

@@ -21,6 +21,7 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LE
 from django.core.exceptions import ImproperlyConfigured
 
 from dengine._connect import Url, parse
+from dengine._recipes.many import Progress
 from dengine._system.threads import start_thread
 from dengine._values.codecs import Codec
 from dengine.cache import MAX_BYTES
@@ -178,6 +179,11 @@ class DengineCache(CacheBackend, BaseCache):
     def delete(self, key: Any, version: int | None = None) -> bool:
         return self._call_or(False, FrameworkCache.delete, self.make_and_validate_key(key, version))
 
+    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+        with Progress("deleted") as progress:
+            for key in keys:
+                progress.count += self.delete(key, version)
+
     def clear(self) -> None:
         self._call_or(None, FrameworkCache.clear)
 
@@ -195,6 +201,9 @@ class DengineCache(CacheBackend, BaseCache):
         self, data: dict[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[Any]:
         return await sync_to_async(self.set_many)(data, timeout, version)
+
+    async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+        await sync_to_async(self.delete_many)(keys, version)
 
 
 def is_down(url: Url) -> bool:

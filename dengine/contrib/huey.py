@@ -322,8 +322,16 @@ class DengineStorage(Backend, BaseStorage):
         return [data for data in found if data is not None]
 
     def flush_queue(self) -> None:
+        self._flush(self._queue, self._claimed, self._tasks)
+
+    def flush_all(self) -> None:
+        self._flush(
+            self._queue, self._claimed, self._tasks, self._schedule, self._data, self._counters
+        )
+
+    def _flush(self, *prefixes: bytes) -> None:
         with Progress("deleted") as progress:
-            for prefix in (self._queue, self._claimed, self._tasks):
+            for prefix in prefixes:
                 progress.count += self._current_store.delete_range(prefix)
 
     # ---------------------------------------------------------------------------------- schedule

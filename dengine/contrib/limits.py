@@ -81,10 +81,13 @@ class DengineStorage(
         return progress.count
 
     def clear(self, key: str) -> None:
-        self._current_store.txn(
-            (), [{"delete": {"key": self._key(kind, key)}} for kind in ("fixed", "until", "moving")]
-        )
-        self._current_store.delete_range(self._key("hits", key))
+        deletes = [
+            {"delete": {"key": self._key(kind, key)}} for kind in ("fixed", "until", "moving")
+        ]
+        results = self._current_store.txn((), deletes).results
+        # A deduplicated retry has no results, so any of the keys may have been deleted.
+        with Progress("deleted", sum(map(bool, results or deletes))):
+            self._current_store.delete_range(self._key("hits", key))
 
     # ------------------------------------------------------------------------------ fixed window
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:

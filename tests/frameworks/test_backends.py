@@ -6,6 +6,7 @@ import queue
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from itertools import chain
 
 import pytest
@@ -22,7 +23,7 @@ from limits.strategies import STRATEGIES, MovingWindowRateLimiter
 import dengine
 from dengine._recipes import transact
 from dengine.contrib import cachelib, django
-from dengine.contrib._backend import store_at
+from dengine.contrib._backend import connection_to, store_at
 from dengine.contrib.apscheduler import DengineJobStore
 from dengine.contrib.huey import DengineHuey
 from dengine.contrib.limits import DengineStorage
@@ -59,6 +60,69 @@ def test_each_backend_clears_only_its_own_keys(url):
         DengineStorage(f"dengine+{url}", key_prefix="a").reset()
         DengineJobStore(url).remove_all_jobs()
         assert list(store.keys()) == before
+
+
+class RefusingAfterChange:
+    """A store that refuses all deletions once a call has changed it."""
+
+    def __init__(self, store):
+        self.store = store
+        self.before = self.list_keys()
+
+    def list_keys(self):
+        return list(self.store.keys(consistency="linearizable"))
+
+    def __getattr__(self, name):
+        if name in ("delete_range", "transact", "txn") and self.list_keys() != self.before:
+            raise dengine.errors.AccessError("permission denied: nothing was changed")
+        return getattr(self.store, name)
+
+
+def fill_huey(url):
+    huey = DengineHuey(url=url)
+    huey.put("result", 1)
+    huey.storage.incr("counter")
+    return huey.flush
+
+
+def fill_limits(url):
+    storage = DengineStorage(f"dengine+{url}")
+    storage.acquire_entry("k", 1, 600)
+    return partial(storage.clear, "k")
+
+
+def fill_jobs(url):
+    scheduler = BackgroundScheduler(jobstores={"default": DengineJobStore(url)})
+    scheduler.start(paused=True)
+    for _ in range(2):
+        scheduler.add_job(print, "interval", days=1)
+    scheduler.shutdown()
+    return DengineJobStore(url).remove_all_jobs
+
+
+def fill_cachelib(url):
+    cachelib.DengineCache(url).set_many({"a": 1, "b": 2})
+    return partial(cachelib.DengineCache(url).delete_many, "a", "b")
+
+
+def fill_django(url):
+    django.DengineCache(url, {}).set_many({"a": 1, "b": 2})
+    return partial(django.DengineCache(url, {}).delete_many, "ab")
+
+
+def fill_async_django(url):
+    fill_django(url)
+    return lambda: asyncio.run(django.DengineCache(url, {}).adelete_many("ab"))
+
+
+@pytest.mark.parametrize(
+    "fill", [fill_huey, fill_limits, fill_jobs, fill_cachelib, fill_django, fill_async_django]
+)
+def test_deletion_that_fails_after_its_first_write_says_so(url, monkeypatch, fill):
+    delete = fill(url)
+    monkeypatch.setattr(connection_to(url), "current", RefusingAfterChange(store_at(url)))
+    with pytest.raises(dengine.errors.PartialWriteError, match="; 1 key was deleted"):
+        delete()
 
 
 def test_errors_are_the_frameworks_own(closed):
