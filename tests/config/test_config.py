@@ -45,9 +45,9 @@ def test_defaults_are_those_of_the_library():
     assert [m.id for m in c.cluster.peers] == [2]
 
 
-@pytest.mark.parametrize(("name", "n"), [("n1", 1), ("n2", 2), ("n3", 3), ("single", 1)])
-def test_shipped_files(name, n):
-    c = config.load(ROOT / "config" / name, environ={})
+@pytest.mark.parametrize("n", [1, 2, 3, 4, 5])
+def test_shipped_files(n):
+    c = config.load(ROOT / "config" / f"n{n}", environ={})
     assert (c.cluster.node_id, c.http.port, c.http.health_port) == (n, 8080 + n, 10000 + n)
     assert c.cluster.listen_address == f"127.0.0.1:{9080 + n}"
     assert c.raft.persistence.strategy == "MemFirst"
@@ -55,7 +55,13 @@ def test_shipped_files(name, n):
     assert c.raft.persistence.max_unflushed_ms == 200
     assert c.raft.read_consistency.default_policy == "LeaseRead"
     assert c.raft.read_consistency.lease_duration_ms == 500
-    assert len(c.cluster.initial_cluster) == (1 if name == "single" else 3)
+    assert len(c.cluster.initial_cluster) == (3 if n <= 3 else 4)
+
+
+def test_shipped_single_node_has_the_defaults():
+    c = config.load(ROOT / "config" / "single", environ={})
+    assert (c.http.port, c.http.health_port) == (8081, 10001)
+    assert c.raft == config.single("data").raft
 
 
 def test_toml_suffix_is_optional(tmp_path):
