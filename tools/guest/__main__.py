@@ -23,18 +23,26 @@ class Group(NamedTuple):
     name: str
     steps: dict[str, Check]
     cleanup: str  # a command
-    secure: bool = False
+    choice: str = ""  # an option of `dengine init`
+    secure: bool = True
+
+
+def both(part: str, name: str, steps: dict[str, Check], cleanup: str) -> list[Group]:
+    """Return a group for the default, which is secure, and one for `--insecure`."""
+    return [
+        Group(part, name, steps, cleanup),
+        Group(part, f"{name} --insecure", steps, cleanup, "--insecure", secure=False),
+    ]
 
 
 GROUPS = [
-    Group("systemd", "systemd", checks.SYSTEMD, checks.REMOVE_SERVICES),
-    Group("systemd", "systemd --secure", checks.SYSTEMD, checks.REMOVE_SERVICES, secure=True),
+    Group("systemd", "ssh", {"login": checks.ssh_server}, "true"),
+    *both("systemd", "systemd", checks.SYSTEMD, checks.REMOVE_SERVICES),
+    Group("systemd", "systemd on loopback", checks.LOCAL, checks.REMOVE_SERVICES, secure=False),
     Group("docker", "docker", checks.DOCKER, checks.REMOVE_VOLUME),
-    Group("docker", "compose", checks.COMPOSE, checks.REMOVE_CONTAINERS),
-    Group("docker", "compose --secure", checks.COMPOSE, checks.REMOVE_CONTAINERS, secure=True),
+    *both("docker", "compose", checks.COMPOSE, checks.REMOVE_CONTAINERS),
     Group("kubernetes", "kubernetes", {"control plane": pods.control_plane}, "true"),
-    Group("kubernetes", "pods", pods.CHECKS, pods.REMOVE),
-    Group("kubernetes", "pods --secure", pods.CHECKS, pods.REMOVE, secure=True),
+    *both("kubernetes", "pods", pods.CHECKS, pods.REMOVE),
 ]
 DEFAULT_PARTS = ("systemd", "docker")
 
@@ -44,7 +52,7 @@ def run(guest: Guest, only: str | None) -> None:
     for group in GROUPS:
         if group.part not in ([only] if only else DEFAULT_PARTS):
             continue
-        cluster = Cluster(guest, group.secure)
+        cluster = Cluster(guest, group.secure, group.choice)
         for name, check in group.steps.items():
             began = time.monotonic()
             try:

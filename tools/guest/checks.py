@@ -14,6 +14,8 @@ HTTP_PORTS = {node: 8080 + node for node in NODES}
 HEALTH_PORTS = {node: 10000 + node for node in NODES}
 WATCHDOG_S = 6  # instead of the unit's five minutes
 LIMIT_MIB = 128
+MOST_COMMANDS = 5  # that `dengine init` prints, up to the first write through the proxy
+HOSTS = "db:9081,db:9082,db:9083"  # the guest's address off loopback
 WRITES = 300  # acknowledged before the reset
 
 
@@ -30,21 +32,32 @@ class Cluster:
     """Three nodes from `dengine init`, on the guest's default ports."""
 
     guest: Guest
-    secure: bool
+    secure: bool  # what `choice` must lead to
+    choice: str  # an option of `dengine init`, or "" for its default
     directory: str = ""
     token: str = ""
 
-    def init(self, target: str) -> str:
-        """Run the commands that `dengine init` prints. The last one reads the greeting."""
-        options = f"--for {target} {'--secure' if self.secure else '--insecure'}"
-        printed = self.guest.run(f"cd && dengine init {target}-{self.scheme} {options}")
+    def init(self, options: str) -> str:
+        """Run `dengine init` in a new directory, and then the commands that it prints."""
+        guest = self.guest
+        self.directory = guest.run("cd $(mktemp -d -p ~) && pwd")
+        printed = guest.run(f"dengine init {options} {self.choice}")
         commands = re.findall(r"(?m)^    (.+)", printed)
-        outputs = [self.guest.run(command) for command in commands]
-        assert outputs[-1] == "hello", outputs
-        self.directory = self.guest.run("pwd")
+        outputs = [self.type(command) for command in commands]
+        count = next(i for i, command in enumerate(commands, 1) if "put greeting" in command)
+        assert count <= MOST_COMMANDS, printed
+        assert outputs[count] == "hello", outputs
+        guest.run("unset ${!DENGINE_@}; ! test -e logs/nginx.pid || kill $(< logs/nginx.pid)")
         if self.secure:
-            self.token = self.guest.run("cat ops.token")
-        return f"{len(commands)} commands ran as printed"
+            self.token = guest.run("cat ops.token")
+        return f"{len(commands)} commands ran as printed, and number {count} was the first write"
+
+    def type(self, command: str) -> str:
+        """Run a printed command. The proxy stays in the foreground of its own terminal."""
+        if "nginx" not in command:
+            return self.guest.run(command)
+        self.guest.run(f"({command}) &> nginx.log &")
+        return self.guest.until("cat nginx.log && test -s logs/nginx.pid")
 
     @property
     def scheme(self) -> str:
@@ -94,8 +107,23 @@ class Cluster:
         )
 
 
+def local_services(cluster: Cluster) -> str:
+    return cluster.init("--for systemd --proxy nginx")
+
+
+def ssh_server(cluster: Cluster) -> str:
+    """Let the user log in to `db`, which `dengine init` takes for another machine."""
+    return cluster.guest.run(
+        "echo 192.0.2.1 db | sudo tee --append /etc/hosts > /dev/null && "
+        "sudo systemctl enable --quiet --now ssh && "
+        "ssh-keygen -q -t ecdsa -N '' -f ~/.ssh/id_ecdsa && "
+        "cp ~/.ssh/{id_ecdsa.pub,authorized_keys} && "
+        "ssh -q -o StrictHostKeyChecking=accept-new db 'echo $SSH_CONNECTION'"
+    )
+
+
 def services(cluster: Cluster) -> str:
-    return cluster.init("systemd")
+    return cluster.init(f"--hosts {HOSTS} --proxy nginx")
 
 
 def readiness(cluster: Cluster) -> str:
@@ -214,7 +242,7 @@ def stop_single(guest: Guest) -> None:
 
 
 def containers(cluster: Cluster) -> str:
-    return cluster.init("compose")
+    return cluster.init("--for compose --proxy nginx")
 
 
 def inspect(node: int, field: str) -> str:
@@ -249,6 +277,7 @@ SYSTEMD: dict[str, Check] = {
     "MemoryMax": memory_limit,
     "reset": reset,
 }
+LOCAL: dict[str, Check] = {"init": local_services}
 DOCKER: dict[str, Check] = {"image": image, "restart": restarted_image}
 COMPOSE: dict[str, Check] = {
     "init": containers,
@@ -258,7 +287,7 @@ COMPOSE: dict[str, Check] = {
 # These make room for the next cluster, which has the same names and ports.
 REMOVE_SERVICES = (
     "sudo systemctl disable --now dengine@n{1,2,3}; "
-    "sudo rm -rf /etc/dengine /var/lib/dengine /run/systemd/system/dengine@.service.d"
+    "sudo rm -rf /{etc,opt,var/lib}/dengine /run/systemd/system/dengine@.service.d"
 )
 REMOVE_VOLUME = "docker volume rm single"
 REMOVE_CONTAINERS = "docker compose down --volumes"

@@ -59,7 +59,7 @@ def control_plane(cluster: Cluster) -> str:
 
 
 def first_start(cluster: Cluster) -> str:
-    seen = cluster.init("kubernetes")
+    seen = cluster.init("--for kubernetes")
     address = cluster.guest.run("kubectl get service/dengine --output jsonpath={.spec.clusterIP}")
     cluster.guest.run(f"sudo sed -i -e '1a {address} dengine' -e /dengine/d /etc/hosts")
     return f"{seen}\n{cluster.guest.run('kubectl get pods')}"

@@ -36,9 +36,9 @@ bootstrap --variant=apt --include=python3-venv --customize-hook='set -e
 # The cloud kernel mounts an NVMe disk without an initrd.
 INITRD=No bootstrap --variant=apt --include=linux-image-cloud-amd64,systemd-sysv,dbus,sudo,curl \
     --include=etcd-server,containernetworking-plugins,conntrack,iproute2,openssl \
-    --include=python3-venv,docker.io,apparmor --customize-hook='set -e
+    --include=python3-venv,docker.io,apparmor,nginx,openssh-server --customize-hook='set -e
     chroot "$1" useradd --create-home --shell /bin/bash --groups docker user
-    chroot "$1" systemctl --quiet disable docker.service containerd.service etcd.service' \
+    chroot "$1" systemctl --quiet disable docker containerd etcd nginx ssh' \
     bookworm "$work/root"
 
 cd "$work"
