@@ -658,7 +658,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         self,
         name: str,
         function: Callable[[], Awaitable[object]],
-        kind: Any = Any,
+        kind: Any,
         *,
         codec: CodecName = "json",
         ttl: Duration = 10,
@@ -667,7 +667,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         self,
         name: str,
         function: Callable[[], Awaitable[object]],
-        kind: Any = Any,
+        kind: Any,
         *,
         codec: CodecName = "json",
         ttl: Duration = 10,
@@ -679,7 +679,8 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         not exactly once.
 
         Args:
-            kind: The type of the result, as in `typed`.
+            kind: The type of the result, as in `typed`. With `typing.Any`, only plain data is
+                accepted, and anything else is refused after the function has run.
             codec: As in `typed`.
             ttl: If the process dies, another takes over after this many seconds, 10 by default.
         """

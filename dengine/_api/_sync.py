@@ -646,7 +646,7 @@ class Database(Sealed, DictOperations):
         self,
         name: str,
         function: Callable[[], object],
-        kind: Any = Any,
+        kind: Any,
         *,
         codec: CodecName = "json",
         ttl: Duration = 10,
@@ -655,7 +655,7 @@ class Database(Sealed, DictOperations):
         self,
         name: str,
         function: Callable[[], object],
-        kind: Any = Any,
+        kind: Any,
         *,
         codec: CodecName = "json",
         ttl: Duration = 10,
@@ -667,7 +667,8 @@ class Database(Sealed, DictOperations):
         not exactly once.
 
         Args:
-            kind: The type of the result, as in `typed`.
+            kind: The type of the result, as in `typed`. With `typing.Any`, only plain data is
+                accepted, and anything else is refused after the function has run.
             codec: As in `typed`.
             ttl: If the process dies, another takes over after this many seconds, 10 by default.
         """

@@ -95,7 +95,7 @@ CALLS = {
     "lease": lease,
     "lock": lock,
     "lead": lambda db, n: db.lead(f"lead/{n}", int, ttl=3),
-    "once": lambda db, n: db.once(f"once/{n}", int, ttl=3),
+    "once": lambda db, n: db.once(f"once/{n}", int, int, ttl=3),
     "command": lambda db, n: db.machine("bank", Bank).pay(str(n), Payment(Decimal(1), date.min)),
     "query": lambda db, n: db.machine("bank", Bank).balance("ann"),
     "typed get": lambda db, n: jobs(db)["first"],

@@ -77,13 +77,13 @@ def compute_once(barrier, url):
     barrier.wait(WAIT_S)
     with ThreadPoolExecutor(10) as pool:
         return [
-            *pool.map(lambda _: store.once("setup", lambda: slowly("setup")), range(10)),
+            *pool.map(lambda _: store.once("setup", lambda: slowly("setup"), str), range(10)),
             *pool.map(lambda _: memoized(), range(10)),
         ]
 
 
 def die_in_once(url):
-    dengine.connect(url).once("setup", lambda: os._exit(7), ttl=1)
+    dengine.connect(url).once("setup", lambda: os._exit(7), str, ttl=1)
 
 
 def die_with_a_task(url):

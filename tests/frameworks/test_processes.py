@@ -33,7 +33,7 @@ def run_and_die(function, url):
 
 def test_another_caller_takes_over_from_a_dead_one(url):
     run_and_die(callers.die_in_once, url)
-    assert store_at(url).once("setup", lambda: "second") == "second"
+    assert store_at(url).once("setup", lambda: "second", str) == "second"
 
 
 def test_the_task_of_a_dead_consumer_runs_again(url):

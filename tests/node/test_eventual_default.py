@@ -46,7 +46,7 @@ async def once(leader, db, n):
     await leader.put("once", "-1")
     await db.get("once", consistency="linearizable")
     await leader.delete("once")
-    assert await db.once("once", compute) == n
+    assert await db.once("once", compute, int) == n
 
 
 async def lease(leader, db, n):

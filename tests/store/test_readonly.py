@@ -93,7 +93,7 @@ def test_reads_leave_nothing_behind(path):
         lambda s: s.lease().__enter__(),
         lambda s: s.lock("job").__enter__(),
         lambda s: s.lead("job", print),
-        lambda s: s.once("job", int),
+        lambda s: s.once("job", int, int),
         lambda s: s.watch("k"),
         lambda s: s.mirror().__enter__(),
         lambda s: s.machine("ledger"),

@@ -20,7 +20,7 @@ def write(store):
     for i in range(100):  # evicts
         cache.set(f"{i}", i, ttl=1000 + i)
     assert cache.memoize(key=str)(lambda name: name * 2)("m") == "mm"
-    assert store.once("app/setup", lambda: "first") == "first"
+    assert store.once("app/setup", lambda: "first", str) == "first"
 
 
 def check(store):
@@ -28,7 +28,7 @@ def check(store):
     assert dict(view) == {"a": 1, "b": 2}
     assert store.item("app/n/a").remaining > 4000
     assert cache.get_many(["0", "99", "m"]) == {"99": 99, "m": "mm"}
-    assert store.once("app/setup", lambda: "second") == "first"
+    assert store.once("app/setup", lambda: "second", str) == "first"
 
 
 def test_tls_and_a_token_for_one_prefix(tmp_path, monkeypatch):

@@ -56,7 +56,7 @@ def test_an_interrupted_call_can_be_repeated(store, monkeypatch, method):
     monkeypatch.setattr(store, "lock", lambda name, ttl: lock(name, 60, timeout=5))
     call = {
         "memoize": dengine.Cache(store).memoize(key=str)(abs),
-        "once": lambda n: store.once(str(n), lambda: n),
+        "once": lambda n: store.once(str(n), lambda: n, int),
     }[method]
     call(-1)
     for step in count():

@@ -441,7 +441,7 @@ def test_stop_iteration_reaches_the_caller(store):
     def first():
         return next(iter([]))
 
-    for call in (dengine.Cache(store).memoize()(first), partial(store.once, "first", first)):
+    for call in (dengine.Cache(store).memoize()(first), partial(store.once, "first", first, int)):
         with pytest.raises(StopIteration):
             call()
     assert not store

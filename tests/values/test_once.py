@@ -1,6 +1,7 @@
 """`once` when its lock is lost, or its caller is cancelled."""
 
 import asyncio
+from typing import Any
 
 import pytest
 
@@ -19,12 +20,12 @@ def test_the_first_stored_result_wins(store):
         store["name"] = '"other"'
         return "mine"
 
-    assert store.once("name", overtaken) == "other"
+    assert store.once("name", overtaken, str) == "other"
 
 
 def test_an_async_function_needs_an_async_store(store):
     with pytest.raises(dengine.errors.RequestError, match="store is blocking"):
-        store.once("name", lambda: asyncio.sleep(0))
+        store.once("name", lambda: asyncio.sleep(0), None)
 
 
 @pytest.mark.long
@@ -40,7 +41,7 @@ def test_a_function_that_blocks_the_loop_past_its_lock_still_finishes(tmp_path):
                     eventually("the lock expires", lambda key=key: not engine.get_eventual(key), 30)
                 return "done"
 
-            return await engine.once("name", block, ttl=1)
+            return await engine.once("name", block, Any, ttl=1)
 
     assert (asyncio.run(main()), runs) == ("done", [1])
 
@@ -57,10 +58,10 @@ def test_cancelling_the_caller_cancels_the_function_and_frees_the_lock(tmp_path)
                 cancelled.set()
 
         async with asyncio.timeout(60), dengine.Engine.open(tmp_path) as engine:
-            caller = asyncio.create_task(engine.once("name", hang, ttl=600))
+            caller = asyncio.create_task(engine.once("name", hang, Any, ttl=600))
             await started.wait()
             caller.cancel()
             await cancelled.wait()
-            return await engine.once("name", lambda: engine.add("runs"))
+            return await engine.once("name", lambda: engine.add("runs"), int)
 
     assert asyncio.run(main()) == 1
