@@ -16,7 +16,6 @@ This module validates such classes and encodes call arguments. `runner.py` runs 
 from __future__ import annotations
 
 import inspect
-import logging
 import time
 import weakref
 from collections import namedtuple
@@ -46,9 +45,9 @@ from dengine._machines import serialization, shapes
 from dengine._machines.sources import note_source
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._model.types import Decode
-from dengine._values import losses
+from dengine._values import losses, offsets
 from dengine._values.decoders import decodable, decode_model, decoder_of, with_defaults
-from dengine._values.differences import Part, are_same, differences
+from dengine._values.differences import Part, are_same
 from dengine._values.models import decode_logged_model, encode_given
 from dengine._values.records import (
     by_field,
@@ -66,7 +65,6 @@ from dengine.errors import ConfigError, RequestError
 if TYPE_CHECKING:
     from dengine._core.calls.machine_loop import CommandContext
 
-log = logging.getLogger("dengine.machines")
 P = ParamSpec("P")
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -81,8 +79,8 @@ RecordType = (  # what `msgspec.inspect` describes with `fields`
     | msgspec.inspect.StructType
     | msgspec.inspect.TypedDictType
 )
-find_masked = losses.finder(Any)
-WATCHED_CALLS = 100  # the first calls of a method are checked for arguments that change their type
+MASK = b"*" * 10  # what pydantic writes for a secret
+check_plain = losses.checker(Any, is_declared_only=True)
 
 
 @dataclass
@@ -256,9 +254,12 @@ class Method:
             with suppress(TypeError):  # msgspec does not support the annotation
                 kind = decodable(declared)
                 self.decode_result = decoder_of(msgspec.msgpack, kind)
-                self.find_result_losses = losses.finder(kind)
+                self.check_result = losses.checker(kind, is_declared_only=True)
         if self.decode_result is not None:
             self.reinitializes = any(map(has_initializer, types_in(declared)))
+            self.has_records = any(
+                field_names(t) for t in types_in(declared) if isinstance(t, type)
+            )
 
     def prepare_arguments(self, declared: tuple[object, ...]) -> None:
         kinds = tuple(map(decodable, declared))
@@ -274,10 +275,10 @@ class Method:
         self.is_strict = any(map(shapes.rejects_unknown_fields, types))
         self.has_arrays = any(getattr(each, "array_like", False) for each in records)
         self.is_untyped = any(map(is_untyped, declared))
-        self.calls_to_watch = WATCHED_CALLS if self.changes and self.is_untyped else 0
+        self.has_timestamps = any(map(offsets.may_have_datetimes, declared))
         logged = self.with_defaults(kinds) if self.defaults else self.kinds
         self.decode_arguments = decoder_of(msgspec.msgpack, logged)
-        self.find_losses = losses.finder(self.kinds, self.decode_arguments)
+        self.check_arguments = losses.checker(self.kinds)
         self.decode_logged = decoder_of(msgspec.msgpack, logged, decode_logged_model)
         has_mutable_default = not {*map(type, self.defaults.values())} <= ATOMS
         self.decode = self.decode_unshared if has_mutable_default else self.decode_logged
@@ -310,25 +311,25 @@ class Method:
         try:
             if not unknown and tuple(map(type, args)) == self.exact:
                 return ENCODER.encode(args)
-            data = self.pack(args)
-            decoded = self.decode_arguments(data)
-            lost = self.find_losses(tuple(args), data, decoded)
-            self.check_fields(args, decoded)
-            for loss in lost:
-                losses.warn_once(loss)
-            if self.calls_to_watch:
-                self.warn_of_changed_type(args, decoded)
+            data, decoded = self.round_trip(args)
+            self.check_arguments(tuple(args), decoded[:])
             if unknown:
                 return self.without(unknown, decoded)
             # Log the fields that a dict omits, as a default such as uuid4 varies.
             with ignoring(TypeError, OverflowError, ValueError):
-                if self.fields and (complete := self.pack(decoded)) != data:
-                    is_same = are_same(decoded, self.decode_arguments(complete))
-                    data = complete if is_same else data
+                if self.fields and self.pack(decoded) != data:
+                    complete, completed = self.round_trip(decoded)
+                    data = complete if are_same(decoded, completed) else data
         except (TypeError, OverflowError, ValueError, RecursionError) as error:
             pass_interrupt(error)
             raise self.argument_error(str(error)) from None
         return data
+
+    def round_trip(self, args: Sequence[object]) -> tuple[bytes, Any]:
+        decoded = self.decode_arguments(data := self.pack(args))
+        if self.has_timestamps and offsets.has_lost_offsets(tuple(args), data, decoded):
+            decoded = self.decode_arguments(data := self.pack(offsets.with_offsets(args)))
+        return data, decoded
 
     def pack(self, args: Sequence[object]) -> bytes:
         return encode_given(args, self.decode_arguments) if self.models else ENCODER.encode(args)
@@ -338,26 +339,10 @@ class Method:
     ) -> tuple[Sequence[object], Mapping[str, object]]:
         """Validate the arguments of a call to another process, and make its models plain data."""
         data = self.encode(args, named)
-        if not self.models:
+        if not (self.models or self.has_timestamps):
             return args, named
         plain = dict(zip(self.names, DECODER.decode(data), strict=True))
         return [*plain.values()][: len(args)], {name: plain[name] for name in named}
-
-    def warn_of_changed_type(self, args: Sequence[object], decoded: Sequence[object]) -> None:
-        self.calls_to_watch = max(0, self.calls_to_watch - 1)
-        for name, argument, copy in zip(self.names, args, decoded, strict=True):
-            for part in differences(Part(argument, copy)):
-                given, read = part.written, part.read
-                if type(read) in (str, int, list) and not isinstance(given, (type(read), tuple)):
-                    self.calls_to_watch = 0
-                    log.warning(
-                        "%s gets a %s in place of the %s in its argument %s; annotate that type",
-                        self.name,
-                        type(read).__name__,
-                        type(given).__name__,
-                        name + part.path,
-                    )
-                    return
 
     def check_fields(self, given: Sequence[object], decoded: Sequence[object]) -> None:
         """Raise ValueError if decoding dropped a field, such as one added by a subclass."""
@@ -382,7 +367,7 @@ class Method:
         New fields are still logged unless those programs would reject them, as defaults can change.
         """
         known = [value for position, value in enumerate(decoded) if str(position) not in unknown]
-        data = DECODER.decode(complete := self.pack(known))
+        data = DECODER.decode(complete := self.round_trip(known)[0])
         shapes.remove_class_fields(Part(data, tuple(known), hints=[self.kinds]), unknown)
         reduced = ENCODER.encode(shapes.stripped(data, unknown))
         with suppress(msgspec.ValidationError):
@@ -420,10 +405,14 @@ class Method:
             if self.reinitializes and ENCODER.encode(copy) != data:
                 undo_initializers(copy, builtins(value))
         except msgspec.ValidationError:
-            copy = DECODER.decode(data)
-        for loss in self.find_result_losses(value, data, copy) if checked else ():
-            losses.warn_once(loss)
+            return plain(value, checked)
+        if checked and (self.has_records or MASK in data):
+            self.check_result(value, copy)
         return copy
+
+    def received(self, value: object) -> Any:
+        """Convert a result that another process has checked and sent."""
+        return self.result(value, checked=False)
 
     def argument_error(self, why: str) -> RequestError:
         until = (
@@ -726,6 +715,6 @@ def plain(value: object, checked: bool = False) -> object:
     if type(value) in ATOMS:
         return value
     copy = DECODER.decode(data := ENCODER.encode(value))
-    if checked:
-        find_masked(value, data, copy)
+    if checked and MASK in data:
+        check_plain(value, copy)
     return copy

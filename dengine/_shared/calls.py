@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from dengine._recipes.interfaces import MachineProxy
 from dengine._shared.attachment import Attachment
+from dengine._values.offsets import for_sending
 from dengine.errors import RequestError
 
 if TYPE_CHECKING:
@@ -99,7 +100,7 @@ class SharedMachine(MachineProxy):
             timeout: float | None = None,
             **named: object,
         ) -> object:
-            given = (args, named) if method is None else method.for_node(args, named)
+            given = for_sending((args, named)) if method is None else method.for_node(args, named)
             return self._calls._call(
                 "machine",
                 self._name,
@@ -107,7 +108,7 @@ class SharedMachine(MachineProxy):
                 *given,
                 consistency=consistency,
                 timeout=timeout,
-                convert=None if method is None else method.result,
+                convert=None if method is None else method.received,
                 retry="in_session" if method is None or method.changes else "always",
             )
 

@@ -5,14 +5,18 @@ from __future__ import annotations
 from collections import OrderedDict
 from contextlib import suppress
 from functools import lru_cache, partial
-from typing import Any, Literal, NamedTuple
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._model.types import Decode, Encode, RoundTrip
 from dengine.errors import ArgumentError, DecodeError
 
+if TYPE_CHECKING:
+    from dengine._values.unknown_fields import Merger
+
 CodecName = Literal["json", "msgpack", "pickle", "npy"]
 # The byte "7" is 7 in JSON and 55 in msgpack. After one of these, only its own codec can read it.
+# A view leaves JSON's digits bare, since they may be the counters of `add`.
 DIGIT_PREFIXES = {"json": b" ", "msgpack": b"\xcc"}
 
 
@@ -22,14 +26,15 @@ class Codec(NamedTuple):
     dumps: Encode
     loads: Decode
     round_trip: RoundTrip | None = None  # if `dumps` decodes its result anyway
+    merger: Merger | None = None  # if a stored value may have fields that its class lacks
 
-    def encode(self, key: str, value: object) -> bytes:
-        """Return the bytes to store. Raise ArgumentError if the value cannot be encoded."""
+    def encode(self, key: str, value: object, stored: bytes | None = None) -> bytes:
+        """Return the bytes to store, with the unknown fields of `stored`. Raise ArgumentError."""
         try:
             if self.round_trip is None:
                 return self.dumps(value)
             data, _ = self.round_trip(value)
-            return data
+            return data if stored is None or not self.merger else self.merger.merge(stored, data)
         except Exception as error:
             pass_interrupt(error)
             raise ArgumentError(
@@ -54,8 +59,8 @@ def codec_of(
 ) -> Codec:
     """Return the named codec for values of the type `kind`, which pickle does not check.
 
-    JSON and msgpack refuse a value that does not decode, and report what it loses; see losses.py.
-    With `for_result`, they are for a memoized function, and refuse more; see memoized.py.
+    JSON and msgpack refuse a value that would not be read back equal; see losses.py. With
+    `for_result`, they are for a memoized function; see memoized.py.
     """
     if name == "pickle":
         import pickle
@@ -70,7 +75,7 @@ def codec_of(
             raise TypeError(f"codec='npy' is for the type numpy.ndarray, not {kind!r}")
         return npy_codec()
     try:
-        copy, decode = msgspec_codec(name, kind, for_result)
+        copy, decode, merger = msgspec_codec(name, kind, for_result)
     except TypeError as error:
         raise TypeError(f"{error}; codec='pickle' accepts any type") from None
 
@@ -86,11 +91,11 @@ def codec_of(
         except Exception as error:
             pass_interrupt(error)
             raise ValueError(f"{error}; {advice(name, kind, value, for_result)}") from error
-        if len(data) == 1 and for_cache and data.isdigit():
+        if len(data) == 1 and (for_cache or name != "json") and data.isdigit():
             data = DIGIT_PREFIXES[name] + data
         return data, read
 
-    return Codec(lambda value: round_trip(value)[0], decode, round_trip)
+    return Codec(lambda value: round_trip(value)[0], decode, round_trip, merger)
 
 
 def checked_codec(name: CodecName, kind: object) -> Codec:
@@ -112,60 +117,72 @@ def npy_codec() -> Codec:
     return Codec(npy.dumps, npy.reader())
 
 
-def msgspec_codec(name: str, kind: object, for_result: bool) -> tuple[RoundTrip, Decode]:
+def msgspec_codec(
+    name: str, kind: object, for_result: bool
+) -> tuple[RoundTrip, Decode, Merger | None]:
     with suppress(TypeError):  # an annotation need not be hashable
         return new_codec(name, kind, for_result)
     return new_codec.__wrapped__(name, kind, for_result)
 
 
 @lru_cache(256)  # a program may make a view for each request
-def new_codec(name: str, kind: object, for_result: bool) -> tuple[RoundTrip, Decode]:
+def new_codec(name: str, kind: object, for_result: bool) -> tuple[RoundTrip, Decode, Merger | None]:
     import msgspec  # lazy, so that importing a client stays fast
 
-    from dengine._values import decoders, losses, memoized, records
+    from dengine._values import decoders, losses, memoized, offsets, records
     from dengine._values.differences import are_same
     from dengine._values.models import keeping_unset, model_codec
+    from dengine._values.unknown_fields import Merger
 
     module = getattr(msgspec, name)
     types = records.types_in(kind)
     models = tuple(filter(records.is_model, types))
     decodable = decoders.decodable(kind)
-    is_shown = for_result and records.is_untyped(kind)  # a model may be read as the dict it shows
-    hook = partial(memoized.encode_model, models, is_shown) if for_result else records.encode_model
+    checks = models, records.is_untyped(kind)
+    hook = partial(memoized.encode_model, *checks) if for_result else records.encode_model
     encode = module.Encoder(enc_hook=hook).encode
-    decoder_of = partial(decoders.decoder_of, module, decodable)
-    loads = decode = decoder_of()  # `decode` checks what is written, and `loads` serves reads
+    has_iterables = any(map(records.is_iterable, types))
+    decode_other = (
+        partial(decoders.decode_items, module) if has_iterables else decoders.decode_model
+    )
+    decode = decoders.decoder_of(module, decodable, decode_other)
     if name == "json" and records.is_model(kind) and not records.is_table(kind):
-        check = partial(memoized.check_model, models, is_shown) if for_result else None
-        encode, decode = model_codec(kind, encode, check)
-        loads = decode
-    elif any(map(records.is_iterable, types)):  # writes are checked as in 0.6, which stored more
-        loads = decoder_of(partial(decoders.decode_items, module))
+        check_model = partial(memoized.check_model, *checks) if for_result else None
+        encode, decode = model_codec(kind, encode, check_model)
     if for_result and models:
         encode = partial(keeping_unset(module, encode, memoized.is_constant), decode=decode)
-    find_losses = losses.finder(decodable, decode, is_json=name == "json", is_strict=for_result)
+    check = losses.checker(decodable)
+    has_timestamps = name == "msgpack" and offsets.may_have_datetimes(kind)
     has_factories = any(map(records.default_factories, types))
+
+    def write(value: object) -> tuple[bytes, object]:
+        data: bytes = encode(value)
+        read = decode(data)  # msgspec checks types only when decoding
+        if has_timestamps and offsets.has_lost_offsets(value, data, read):
+            data = encode(offsets.with_offsets(value))
+            read = decode(data)
+        return data, read
 
     def round_trip(value: object) -> tuple[bytes, object]:
         if type(value) is OrderedDict:  # msgspec ignores `move_to_end`
             value = dict(value)
-        data: bytes = encode(value)
-        read = decode(data)  # msgspec checks types only when decoding
-        for loss in find_losses(value, data, read):
-            losses.warn_once(loss)
-        if has_factories and (complete := encode(read)) != data:
+        data, read = write(value)
+        check(value, read)
+        if has_factories and encode(read) != data:
             # Store the defaults that plain data lacks, or each read would make others.
             with ignoring(ValueError):
-                if are_same(read, completed := decode(complete)):
+                complete, completed = write(read)
+                if are_same(read, completed):
                     return complete, completed
         return data, read
 
-    if not models:
-        return round_trip, loads
-    convert = memoized.converting(kind, round_trip)
-    if for_result:
-        return convert, loads
-    return memoized.converting_rows(models, convert, round_trip), loads
+    if for_result and models:
+        converting = memoized.converting(kind, round_trip)
+        if any(map(memoized.may_write_unset, models)):
+            return *memoized.keeping_unset_defaults(converting, decode), None
+        return converting, decode, None
+    has_fields = any(records.field_names(t) is not None or hasattr(t, "__total__") for t in types)
+    return round_trip, decode, Merger(name, encode, decode) if has_fields else None
 
 
 def advice(failed: str, kind: object, value: object, for_result: bool) -> str:
@@ -180,11 +197,10 @@ def advice(failed: str, kind: object, value: object, for_result: bool) -> str:
             return "annotate it as numpy.ndarray" if for_result else "codec='npy' can store it"
     other = "json" if failed == "msgpack" else "msgpack"
     with ignoring(Exception):
-        round_trip, _ = msgspec_codec(other, kind, for_result=True)  # which logs nothing
-        _, read = round_trip(value)
-        if read == value:
-            return f"codec={other!r} can store it"
+        round_trip, _, _ = msgspec_codec(other, kind, for_result)
+        round_trip(value)
+        return f"codec={other!r} can store it"
     with suppress(ArgumentError):
         checked_codec("pickle", kind).encode("", value)
-        return "use codec='pickle', unless declaring its exact type helps"
+        return "declare its exact type, or use codec='pickle'"
     return "codec='pickle' cannot store it either"

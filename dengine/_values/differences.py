@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import dataclasses
+import pickle
 import typing
-from collections.abc import Callable, Iterator, Mapping
-from enum import Enum
+from collections.abc import Iterator, Mapping
+from datetime import datetime
 from itertools import zip_longest
-from numbers import Number
 from types import UnionType
 from typing import Any, ForwardRef, Literal, TypeVar, Union, get_args, get_origin
 
 import msgspec
 
-from dengine._model.interrupts import pass_interrupt
+from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._values import records
 from dengine._values.records import (
     SEQUENCES,
@@ -26,7 +26,6 @@ from dengine._values.records import (
 
 MISSING = object()  # what a part is read as if it is gone
 GENERATED = ("__eq__", "__create_fn__.<locals>.__eq__")  # by attrs, and by dataclasses
-AreAlike = Callable[[object, object], bool]  # takes what was written and what was read
 Members = Mapping[Any, object]  # of a container or record, by index, key or name
 Place = tuple[tuple[object, bool], ...]  # the `key` and `is_key` of each part that leads there
 
@@ -41,7 +40,6 @@ class Part:
     key: Any = None  # its name, index or key in the parent
     is_key: bool = False  # it is that key of a dict, and not the value under it
     hints: list[object] | None = None  # the types that may be declared for it, once they are known
-    is_json: bool = True  # of the outermost part: False if the codec is msgpack
 
     @property
     def lineage(self) -> list[Part]:
@@ -67,23 +65,37 @@ def are_equal(written: object, read: object) -> bool:
         return False
 
 
-def differences(
-    part: Part, are_alike: AreAlike = are_equal, is_reliable: bool = False
-) -> Iterator[Part]:
+def are_alike(written: Any, read: Any) -> bool:
+    """Compare two values that have no members. Where `==` cannot tell, their pickles do."""
+    if isinstance(written, datetime) and isinstance(read, datetime):  # `==` denies it in a fold
+        return written.utcoffset() == read.utcoffset() and not written - read
+    if are_equal(written, read):
+        return True
+    if type(written) is type(read) and not (are_equal(written, written) and has_eq(written)):
+        with ignoring(Exception):  # NaN, an array or a plain object
+            return (
+                pickle.dumps(written) == pickle.dumps(read) or repr(read) == repr(written) == "nan"
+            )
+    return False
+
+
+def has_eq(value: object) -> bool:
+    return type(value).__eq__ is not object.__eq__
+
+
+def differences(part: Part, is_reliable: bool = False) -> Iterator[Part]:
     """Yield the unequal scalars, and the containers and records whose class or size has changed.
 
-    It does not enter a part whose values `are_alike`, if their `==` is reliable.
+    It does not enter a part whose values are equal, if their `==` is reliable.
     """
     written = part.written
     read = part.read
     kind = part.read.__class__
-    if written is read or ((is_reliable or has_reliable_eq(kind)) and are_alike(written, read)):
+    if written is read or ((is_reliable or has_reliable_eq(kind)) and are_equal(written, read)):
         return
     given, kept = paired(written, read)
     if given is None or kept is None:
-        are_scalars = given is None and kept is None
-        is_equal = are_scalars and are_equal(written, read)
-        if not is_equal and (not isinstance(read, Number) or is_comparable(part)):  # NaN stays NaN
+        if given is not kept or not are_alike(written, read):
             yield part
         return
     is_mapping = isinstance(written, Mapping) and isinstance(read, Mapping)
@@ -101,24 +113,14 @@ def differences(
         if key in kept:
             if not (type(value) in records.SCALARS and are_equal(value, kept[key])):
                 inner = Part(value, kept[key], part, key)
-                yield from differences(inner, are_alike, is_reliable or key in reliable)
+                yield from differences(inner, is_reliable or key in reliable)
         elif is_mapping or is_same_record or name in getattr(read, "__private_attributes__", ()):
             yield Part(value, MISSING, part, name)
 
 
 def are_same(first: object, second: object) -> bool:
     """Compare two decoded values, which may hold NaN or records with an `__eq__` of their own."""
-    return not any(map(is_comparable, differences(Part(first, second))))
-
-
-def is_comparable(part: Part) -> bool:
-    """Return False if `==` cannot tell, as for NaN, arrays, iterators and plain objects."""
-    written, read = part.written, part.read
-    if type(written) is not type(read) or isinstance(written, Enum):
-        return not isinstance(read, Iterator)
-    return type(written).__eq__ is not object.__eq__ and (  # type: ignore[comparison-overlap]
-        are_equal(written, written) or are_equal(read, read)
-    )
+    return not any(differences(Part(first, second)))
 
 
 def paired(written: object, read: object) -> tuple[Members | None, Members | None]:
@@ -183,6 +185,12 @@ def compares_all_fields(kind: type) -> bool:
 
 
 # ---------------------------------------------------------------------------------- declared types
+def root_of(written: object, read: object, kind: object) -> Part:
+    root = Part(written, read, hints=[kind])
+    root.hints = alternatives([kind], root)
+    return root
+
+
 def hints_of(part: Part) -> list[object]:
     """Return the types that are declared for a part: several for a union, and none if unknown."""
     if part.hints is None:

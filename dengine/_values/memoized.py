@@ -1,71 +1,57 @@
-"""Encodes the models in a memoized result so that a web framework sends what it did before."""
+"""Prepares the models in a memoized result, without loading rows or using up iterators."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
 from dengine._model.interrupts import ignoring, pass_interrupt
-from dengine._model.types import RoundTrip
+from dengine._model.types import Decode, RoundTrip
 from dengine._values import records
 from dengine._values.decoders import validator_of
 from dengine._values.differences import Part, are_equal, differences
-from dengine._values.losses import changed_places
 from dengine._values.records import is_model, related_rows, rows_in, state_of, types_in, within
 
 if TYPE_CHECKING:
+    from pydantic import BaseModel
     from pydantic.fields import FieldInfo
 
-
-def encode_model(declared: tuple[type, ...], is_shown: bool, value: object) -> object:
-    """The `enc_hook` of msgspec. With `is_shown`, an undeclared model gets its aliases."""
-    check_model(declared, is_shown, value)
-    is_shown = is_shown and not isinstance(value, declared)
-    return records.encode_model(value, by_alias=is_shown, round_trip=not is_shown)
+UNSET = b"\xc1"  # begins neither JSON nor msgpack
 
 
-def check_model(declared: tuple[type, ...], is_shown: bool, value: object) -> None:
+def encode_model(declared: tuple[type, ...], is_untyped: bool, value: object) -> object:
+    """The `enc_hook` of msgspec."""
+    check_model(declared, is_untyped, value)
+    return records.encode_model(value)
+
+
+def check_model(declared: tuple[type, ...], is_untyped: bool, value: object) -> None:
     """Raise ValueError if a caller could miss a part of a model. This loads nothing."""
-    if is_shown and declared and has_iterator(value):
+    if is_model(type(value)) and not isinstance(value, declared):
+        raise ValueError(f"`{type(value).__name__}` is not the declared type")
+    if is_untyped and has_iterator(value):
         raise ValueError("encoding it would use up an iterator")
-    if is_model(type(value)):
-        for row in rows_in(value):
-            check_row(declared, is_shown, row)
+    for row in rows_in(value):
+        check_row(row)
 
 
-def check_row(declared: tuple[type, ...], is_shown: bool, row: Any) -> None:
+def check_row(row: Any) -> None:
     kind = row.__class__
     state = state_of(row)
     if state.async_session and state.expired_attributes & {*kind.model_fields}:
         raise ValueError(f"a commit has expired a {kind.__name__}, and its session is async")
-    if kind not in declared and isinstance(row, declared):  # it is read as a base without a table
-        return
     lazy = state.unloaded & {*state.mapper.relationships.keys()} if state.persistent else ()
     if related := [*related_rows(row), *lazy]:
         raise ValueError(f"the related rows in {kind.__name__}.{related[0]} would be lost")
-    if state.has_identity and (is_shown or kind in declared):
-        deferred = (state.unloaded - state.expired_attributes) & {*kind.model_fields}
-        if deferred:
-            raise ValueError(f"the column {kind.__name__}.{min(deferred)} is not loaded")
-    if is_shown and kind not in declared and (name := next(not_dumped(kind), None)):
-        raise ValueError(f"a dict would lack the attribute {kind.__name__}.{name}")
+    deferred = (state.unloaded - state.expired_attributes) & {*kind.model_fields}
+    if state.has_identity and deferred:
+        raise ValueError(f"the column {kind.__name__}.{min(deferred)} is not loaded")
 
 
 def has_iterator(value: object) -> bool:
     return any(isinstance(each, Iterator) for each in within(value))
-
-
-def not_dumped(table: Any) -> Iterator[str]:
-    """Yield the attributes that a response model finds in a row, but not in its dict."""
-    yield from table.__mapper__.relationships.keys()
-    for name, field in table.model_fields.items():
-        if field.serialization_alias not in (None, name):
-            yield name
-    for base in table.__mro__:
-        for name, each in vars(base).copy().items():
-            is_own = not name.startswith(("_", "model_"))
-            if is_own and isinstance(each, property) and name not in table.model_computed_fields:
-                yield name
 
 
 def is_constant(field: FieldInfo, value: object) -> bool:
@@ -75,39 +61,87 @@ def is_constant(field: FieldInfo, value: object) -> bool:
     return records.makes_empty(field.default_factory) and not value
 
 
+def may_write_unset(model: type[BaseModel]) -> bool:
+    """Return whether a model has defaults that another reader might not get."""
+    fields = model.model_fields.values()
+    return bool(records.default_factories(model)) or any(
+        each.validate_default or model.model_config.get("validate_default") for each in fields
+    )
+
+
+def keeping_unset_defaults(round_trip: RoundTrip, decode: Decode) -> tuple[RoundTrip, Decode]:
+    """Extend a codec to store which fields are unset although their values had to be written.
+
+    Such data begins with UNSET, followed by the names for each model and the rest as msgpack.
+    """
+
+    def round_trip_with_names(value: object) -> tuple[bytes, object]:
+        data, read = round_trip(value)
+        written, models = models_in(value), models_in(read)
+        if [*map(type, written)] != [*map(type, models)]:  # some were plain data
+            return data, read
+        names = [
+            [*model.model_fields_set - original.model_fields_set]
+            for original, model in zip(written, models, strict=True)
+        ]
+        if not any(names):
+            return data, read
+        return UNSET + msgspec.msgpack.encode((names, data)), unset(names, read)
+
+    def decode_with_names(data: bytes) -> object:
+        if data[:1] != UNSET:
+            return decode(data)
+        names, data = msgspec.msgpack.decode(data[1:])
+        return unset(names, decode(data))
+
+    return round_trip_with_names, decode_with_names
+
+
+def models_in(value: Any) -> list[Any]:
+    """Return the declared models in a value. A hit needs this to be quicker than `within`."""
+    models = []
+    parts = [value]
+    for each in parts:
+        if (plan := plan_for(each.__class__)) is not None:
+            is_a_model, names = plan
+            if is_a_model:
+                models.append(each)
+            if names:
+                parts += [getattr(each, name, None) for name in names]
+        elif isinstance(each, (list, tuple, dict)):
+            parts += each.values() if isinstance(each, dict) else each
+    return models
+
+
+@records.cached_by_type
+def plan_for(kind: type) -> tuple[bool, list[str]] | None:
+    """For a record, return whether it is a model, and the fields that may hold one."""
+    if records.field_names(kind) is None:
+        return None
+    hints = records.field_types(kind).items()
+    return is_model(kind), [name for name, hint in hints if any(map(is_model, types_in(hint)))]
+
+
+def unset(names: list[list[str]], value: object) -> object:
+    for model, fields in zip(models_in(value), names, strict=True):
+        model.__pydantic_fields_set__.difference_update(fields)
+    return value
+
+
 def converting(kind: object, round_trip: RoundTrip) -> RoundTrip:
     """Convert an object of another class than its declared model from its attributes."""
     fields = {name for each in filter(is_model, types_in(kind)) for name in each.model_fields}
 
     def converting_round_trip(value: object) -> tuple[bytes, object]:
         try:
-            data, read = round_trip(value)
+            return round_trip(value)
         except Exception as error:
             pass_interrupt(error)
             if (expected := converted(kind, fields, value)) is None:
                 raise
-        else:
-            expected = converted(kind, fields, value) if foreign_parts(value, read) else None
-            if expected is None or not changed_places(Part(expected, read, hints=[])):
-                return data, read
-        data, read = round_trip(expected)
-        if changed_places(Part(expected, read, hints=[])):
-            raise ValueError("its validators change it each time that it is read")
-        return data, read
+        return round_trip(expected)
 
     return converting_round_trip
-
-
-def converting_rows(declared: tuple[type, ...], convert: RoundTrip, other: RoundTrip) -> RoundTrip:
-    """Use `convert` for rows in the place of other models, which may declare their related rows."""
-
-    def round_trip(value: object) -> tuple[bytes, object]:
-        if type(value) not in declared and rows_in(value, declared):
-            with ignoring(Exception):
-                return convert(value)
-        return other(value)
-
-    return round_trip
 
 
 def foreign_parts(value: object, read: object) -> list[Part]:

@@ -8,7 +8,7 @@ from copy import deepcopy
 from typing import Annotated, Any, get_args, get_origin
 
 from dengine._model.types import RoundTrip
-from dengine._values.differences import MISSING, Part, alternatives, hints_of, paired
+from dengine._values.differences import MISSING, Part, hints_of, paired, root_of
 from dengine._values.records import within
 
 
@@ -37,9 +37,7 @@ def numbers_in(value: object) -> list[Any]:
 def round_trip_numbers(kind: object, round_trip: RoundTrip, value: object) -> tuple[bytes, object]:
     """Encode a value with Python's numbers in place of numpy's, if `kind` declares them all."""
     data, read = round_trip(deepcopy(value, {id(each): each.item() for each in numbers_in(value)}))
-    root = Part(value, read, hints=[kind])
-    root.hints = alternatives([kind], root)
-    parts = [root]
+    parts = [root_of(value, read, kind)]
     for part in parts:
         if is_number(part.written) and not any(h in (int, float, bool) for h in hints_of(part)):
             raise TypeError(

@@ -147,6 +147,24 @@ def keys_of(kind: type, name: str) -> list[str]:
     return [name]
 
 
+def unknown_keys(value: Any, plain: object) -> list[Any]:
+    """Return the keys or indexes of plain data that the record or dict made from it lacks."""
+    kind = value.__class__
+    config = getattr(kind, "__struct_config__", None)
+    if config and isinstance(plain, list):
+        return [*range(len(kind.__struct_fields__) + (config.tag is not None), len(plain))]
+    if not isinstance(plain, Mapping) or getattr(kind, "__pydantic_root_model__", False):
+        return []
+    if (names := field_names(kind)) is None:  # a TypedDict, if it is shorter
+        is_shorter = isinstance(value, dict) and len(value) < len(plain)
+        return [key for key in plain if key not in value] if is_shorter else []
+    known = {key for name in names for key in keys_of(kind, name)}
+    known.update(
+        getattr(value, "model_extra", None) or (), getattr(kind, "model_computed_fields", ())
+    )
+    return [key for key in plain if key not in known and key != getattr(config, "tag_field", None)]
+
+
 def aliases_of(field: FieldInfo) -> set[str]:
     """Return the keys, other than its name, under which pydantic looks for a field."""
     choices = getattr(field.validation_alias, "choices", [field.validation_alias])
@@ -266,4 +284,4 @@ def refresh_rows(model: object) -> None:
 @cached_by_type
 def may_hold_rows(kind: type) -> bool:
     base = getattr(sys.modules["sqlmodel"], "SQLModel", ())  # another thread may be importing it
-    return is_untyped(kind) or any(is_model(t) and issubclass(t, base) for t in types_in(kind))
+    return any(is_model(t) and issubclass(t, base) for t in types_in(kind))

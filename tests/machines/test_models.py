@@ -48,6 +48,10 @@ class Profile(dengine.Machine):
     @dengine.command
     def rank(self, bids: dict) -> None: ...
 
+    @dengine.command
+    def book(self, when: datetime, contact: Contact) -> str:
+        return f"{when.isoformat()} {contact.model_fields_set}"
+
 
 @pytest.fixture(
     params=["embedded", *(pytest.param(way, marks=pytest.mark.long) for way in ("shared", "http"))]
@@ -74,6 +78,12 @@ def test_a_partial_update_erases_nothing(db, kind):
         assert db.machine("m", kind).change(changes) == f"NoneType {given}"
 
 
+@pytest.mark.parametrize("kind", [Profile, None])
+def test_an_aware_datetime_keeps_its_offset(db, kind):
+    when = datetime.fromisoformat(text := "2030-01-01T00:30:00+02:00")
+    assert db.machine("m", kind).book(when, Contact(name="a")) == f"{text} {{'name'}}"
+
+
 def test_unset_fields_stay_if_a_union_needs_them(db):
     assert db.machine("m", Profile).change(Changes(owner=Contact(name="a"))).startswith("Contact")
 
@@ -95,12 +105,11 @@ def test_a_time_is_checked_only_before_it_is_logged():
     assert (loaded.last, loaded.save()[:8]) == (changes, saved.save()[:8])
 
 
-def test_an_undeclared_argument_that_changes_its_type_is_logged_once(caplog):
-    for bids in ({"ann": (1, "a")}, {"ann": Decimal(1)}, {"bob": Decimal(2)}):
-        methods_of(Profile)["rank"].encode([bids], {})
-    assert caplog.messages == [
-        "rank gets a str in place of the Decimal in its argument bids.ann; annotate that type"
-    ]
+def test_an_undeclared_argument_that_would_change_its_type_is_refused():
+    rank = methods_of(Profile)["rank"]
+    assert rank.decode(rank.encode([{"ann": (1, "a")}], {})) == ({"ann": [1, "a"]},)
+    with pytest.raises(errors.RequestError, match=r"`Decimal` would be read as `str`.*\.ann"):
+        rank.encode([{"ann": Decimal(1)}], {})
 
 
 def test_a_secret_in_an_undeclared_result_is_not_masked(db):

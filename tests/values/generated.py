@@ -2,9 +2,9 @@
 
     python tests/values/generated.py COUNT [--from SEED]
 
-A case is a module, which is printed if it fails. Each type brings its own comparison, with the
-conversions that docs/values.md allows for it, so nothing here depends on how dengine compares
-values.
+A case is a module, which is printed if it fails. Each type brings its own comparison, so nothing
+here depends on how dengine compares values. A value must be read back equal, and may be refused
+only if it is not when the check is switched off.
 """
 
 import argparse
@@ -16,10 +16,11 @@ import warnings
 from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+from datetime import datetime
 from random import Random
 from types import ModuleType
 from typing import Any
+from unittest.mock import patch
 from uuid import UUID
 
 import dengine
@@ -98,25 +99,12 @@ SERIALIZERS = {
     "datetime": ["lambda v: v.strftime('%Y-%m-%dT%H:%M:%S')", "lambda v: v.isoformat()"],
     "timedelta": ["lambda v: v.total_seconds() / 60", "lambda v: int(v.total_seconds())"],
 }
-UNDECLARED = {  # with what they may be read as
-    "1": [1],
-    "'a'": ["a"],
-    "None": [None],
-    "(1, 2)": [[1, 2], (1, 2)],
-    "{3}": [[3]],
-    "{'k': [Decimal('1.50')]}": [{"k": ["1.50"]}],
-    "{1: 'a'}": [{1: "a"}],
-    "UUID(int=7)": ["00000000-0000-0000-0000-000000000007"],
-    "date(2000, 1, 2)": ["2000-01-02"],
-    "Color.RED": ["red"],
-    "timedelta(seconds=30)": ["PT30S"],
-    "b'abc'": [b"abc"],
-    "datetime(2020, 1, 2, tzinfo=UTC)": [datetime(2020, 1, 2, tzinfo=UTC)],
-}
-UNDECLARED_IN_JSON = UNDECLARED | {
-    "{1: 'a'}": [{"1": "a"}],
-    "datetime(2020, 1, 2, tzinfo=UTC)": ["2020-01-02T00:00:00Z"],
-}
+UNDECLARED = [
+    *("1", "'a'", "None", "(1, 2)", "{3}", "{'k': [Decimal('1.50')]}", "{1: 'a'}", "UUID(int=7)"),
+    *("date(2000, 1, 2)", "Color.RED", "timedelta(seconds=30)", "b'abc'", "[(1, nan)]"),
+    "datetime(2020, 1, 2, tzinfo=UTC)",
+    "datetime(2020, 1, 2, tzinfo=ZoneInfo('Europe/Berlin'))",
+]
 SETTINGS = [
     "ser_json_bytes='base64'",
     "ser_json_bytes='hex'",
@@ -151,7 +139,9 @@ class Typed:
 
 def equal(written: Any, read: Any) -> bool:
     if isinstance(written, datetime) and isinstance(read, datetime) and written.tzinfo:
-        return read.tzinfo is not None and written.timestamp() == read.timestamp()
+        return written.isoformat() == read.isoformat()
+    if type(written) in (list, tuple) and type(read) in (list, type(written)):
+        return len(written) == len(read) and all(map(equal, written, read))
     return bool(written == read or (written != written and read != read))
 
 
@@ -168,8 +158,8 @@ def each_of(*inner: Matches) -> Matches:
 class Generator:
     """Writes the classes of one case."""
 
-    def __init__(self, draw: Random, is_json: bool, way: str, seed: int) -> None:
-        self.draw, self.is_json, self.way, self.seed, self.count = draw, is_json, way, seed, 0
+    def __init__(self, draw: Random, way: str, seed: int) -> None:
+        self.draw, self.way, self.seed, self.count = draw, way, seed, 0
         self.is_comparable = True  # False once there is a field that `==` cannot compare
         self.classes: list[str] = []
         self.later: list[str] = []  # the targets of forward references
@@ -190,10 +180,9 @@ class Generator:
         return self.draw.choice(makers)(depth - 1, in_model)
 
     def leaf(self, in_model: bool) -> Typed:
-        if self.chance(0.12):
-            undeclared = UNDECLARED_IN_JSON if self.is_json else UNDECLARED
-            value, forms = self.draw.choice([*undeclared.items()])
-            return Typed("Any", value, lambda _, read: read in forms)
+        if self.chance(0.12):  # a result may be plain data where no type is declared
+            matches = (lambda *_: True) if self.way == "result" else equal
+            return Typed("Any", self.draw.choice(UNDECLARED), matches)
         if in_model and self.chance(0.12):
             return self.validated()
         if in_model and self.chance(0.04):
@@ -206,36 +195,30 @@ class Generator:
                 self.draw.choice(["json", "always"]),
             )
             hint = f"Annotated[{hint}, PlainSerializer({function}, when_used={when!r})]"
+        return Typed(hint, self.draw.choice(values), self.equal)
 
-        def matches(written: Any, read: Any) -> bool:
-            is_lost_in_json = self.is_json and not in_model and repr(written) in ("nan", "inf")
-            is_value = in_model and hint == "Color" and read == "red"  # with `use_enum_values`
-            return equal(written, read) or is_value or (is_lost_in_json and read is None)
-
-        return Typed(hint, self.draw.choice(values), matches)
+    def equal(self, written: Any, read: Any) -> bool:
+        if self.way == "result" and isinstance(written, datetime) and written.tzinfo:
+            return written.timestamp() == read.timestamp()  # it may be in UTC
+        return equal(written, read)
 
     def validated(self) -> Typed:
-        hint, value, matches = self.draw.choice(
+        hint, value = self.draw.choice(
             [
-                ("str, AfterValidator(str.strip)", "' a '", lambda w, r: r in (w, w.strip())),
-                ("str, AfterValidator(lambda v: 'h' + v)", "'a'", lambda w, r: r in (w, "h" + w)),
-                ("int, AfterValidator(lambda v: perf_counter_ns())", "1", lambda w, r: r > 0),
-                ("int, WrapValidator(lambda v, then: then(v))", "1", equal),
-                ("int, WrapSerializer(lambda v, then: then(v))", "1", equal),
+                ("str, AfterValidator(str.strip)", "' a '"),
+                ("str, AfterValidator(lambda v: 'h' + v)", "'a'"),
+                ("int, AfterValidator(lambda v: perf_counter_ns())", "1"),
+                ("int, WrapValidator(lambda v, then: then(v))", "1"),
+                ("int, WrapSerializer(lambda v, then: then(v))", "1"),
                 (
                     "list[str], BeforeValidator(lambda v: v.split(',')), "
                     "AfterValidator(lambda v: [*v[:-1], v[-1].replace(';', ',')]), "
                     "PlainSerializer(','.join)",
                     self.draw.choice(["'a,b'", "'a;b'"]),
-                    equal,
                 ),
             ]
         )
-        return Typed(f"Annotated[{hint}]", value, self.unless_memoized(matches))
-
-    def unless_memoized(self, matches: Matches) -> Matches:
-        """Validators and initializers run on every read, but must not change a memoized result."""
-        return equal if self.way == "memoize" else matches
+        return Typed(f"Annotated[{hint}]", value, equal)
 
     def incomparable(self) -> Typed:
         self.is_comparable = False
@@ -255,7 +238,7 @@ class Generator:
         self.define(f"{decorator}class {derived}({base}):", ["b: int"])
         self.classes.append(f"{variable} = TypeVar({variable!r}, bound={base})")
         value = self.draw.choice([f"{base}(a=1)", f"{derived}(a=1, b=2)"])
-        matches = self.unless_memoized(lambda written, read: written.a == read.a)
+        matches = equal
         if self.chance(0.5):
             return Typed(variable, value, matches)
         self.define(f"{decorator}class {box}({parent}Generic[{variable}]):", [f"a: {variable}"])
@@ -263,17 +246,16 @@ class Generator:
         return Typed(hint, f"{hint}(a={value})", self.by_fields({"a": Typed("", "", matches)}))
 
     def iterable(self, in_model: bool) -> Typed:
-        """Return an abstract container. A state machine gets its items as plain data."""
+        """Return an abstract container."""
         self.is_comparable = False  # pydantic makes it an iterator, which encoding uses up
         hint = "Iterable" if in_model else self.draw.choice(["Iterable", "Reversible"])
-        forms = [[UUID(int=7)], *[[str(UUID(int=7))]] * (self.way in MACHINE_WAYS)]
-        return Typed(f"{hint}[UUID]", "[UUID(int=7)]", lambda _, read: [*read] in forms)
+        return Typed(f"{hint}[UUID]", "[UUID(int=7)]", lambda _, read: [*read] == [UUID(int=7)])
 
     def initialized(self, in_model: bool) -> Typed:
         name, change = self.name("Initialized"), self.draw.choice(["self.a * 2", "abs(self.a)"])
         lines = ["a: int", f"def __post_init__(self): self.a = {change}"]
         self.define(f"@dataclasses.dataclass\nclass {name}:", lines)
-        return Typed(name, f"{name}(1)", self.unless_memoized(lambda w, r: type(w) is type(r)))
+        return Typed(name, f"{name}(1)", equal)
 
     def container(self, depth: int, in_model: bool) -> Typed:
         inner = self.any(depth, in_model)
@@ -399,7 +381,6 @@ class Generator:
     def feature(self) -> tuple[list[str], list[str], str, dict[str, Typed]]:
         """Return a model's further lines and arguments, a change to it, and the fields to check."""
         n, z = self.draw.choice("055"), {"z": Typed("", "", equal)}
-        stripped = {"z": Typed("", "", self.unless_memoized(lambda w, r: r in (w, w.strip())))}
         strip = "_strip = pydantic.field_validator('z')(lambda v: v.strip())"
         halve = "_halve = pydantic.field_serializer('z')(lambda self, v: v // 2 * 2)"
         drop = "{k: v for k, v in then(self).items() if k != 'z'}"
@@ -421,7 +402,7 @@ class Generator:
                 (["z: list[int] = []"], [], "m.z.append(1)", z),
                 (["z: int = Field(default_factory=lambda: CLOCK[0])"], [], "", z),
                 (["z: list = Field(default_factory=lambda: CLOCK[1:] * 2)"], [], "", z),
-                (["z: str = ''", strip], [], "vars(m).update(z=' a ')", stripped),
+                (["z: str = ''", strip], [], "vars(m).update(z=' a ')", z),
                 (["_z: int = 0"], [], f"m.__pydantic_private__.update(_z={n})", private),
             ]
         )  # fmt: skip
@@ -467,7 +448,7 @@ class Case:
             pass
 
     def generate(self, draw: Random) -> bool:
-        generator = Generator(draw, self.codec == "json", self.way, self.seed)
+        generator = Generator(draw, self.way, self.seed)
         typed = draw.choice([generator.any, generator.model, generator.record])(2, False)
         classes = "\n".join([*generator.classes, *generator.later, f"KIND = {typed.hint}"])
         self.source, self.matches = f"{classes}\nVALUE = {typed.value}", typed.matches
@@ -483,13 +464,6 @@ class Case:
             return True
         except Exception:
             return False
-
-    @property
-    def cannot_be_validated(self) -> bool:
-        """Whether a validator changes its own result, which dengine takes for a loss."""
-        rejects = any(each in self.source for each in ("Json[", "BeforeValidator", "Base64"))
-        is_stamped = self.way == "result" and "deque[Annotated[int, AfterV" in self.source
-        return is_stamped or (rejects and "'h' + v" in self.source)
 
     def prepare(self) -> None:
         with contextlib.suppress(TypeError, RuntimeError):
@@ -554,40 +528,34 @@ class Case:
             return False
 
 
-class Warnings(logging.Handler):
-    def __init__(self) -> None:
-        super().__init__(logging.WARNING)
-        self.messages: list[str] = []
-
-    def emit(self, record: logging.LogRecord) -> None:
-        if "annotate that type" not in (message := record.getMessage()):  # tells of a conversion
-            self.messages.append(message)
-
-
 def outcome(case: Case, store: Any) -> tuple[str, str]:
     """Return what has happened to a value, with the details. A capitalized outcome is a fault."""
-    logger, heard = logging.getLogger("dengine"), Warnings()
-    logger.addHandler(heard)
     try:
         results = case.round_trip(store)
     except (dengine.errors.Error, TypeError, ValueError) as error:
-        return "Raised" if case.way == "memoize" else "refused", repr(error)
+        if case.way == "memoize":
+            return "Raised", repr(error)
+        return "Refused though equal" if is_equal_unchecked(case, store) else "refused", repr(error)
     except Exception as error:
         return "Raised", repr(error)
-    finally:
-        logger.removeHandler(heard)
-    details = f"{results} {heard.messages}"
-    if case.cannot_be_validated and (heard.messages or all(map(case.is_right, results))):
-        return "validated twice", details
     if not results:
-        return "uncached" if len(heard.messages) == 1 else "Silent", details
-    if heard.messages and not case.is_comparable and case.way != "memoize":
-        return "not comparable", details
+        return "Uncached though equal" if is_equal_unchecked(case, store) else "uncached", ""
     if all(map(case.is_right, results)):
-        return "Warned without a loss" if heard.messages else "kept", details
+        return "kept", repr(results)
     if case.way == "result" and is_plain_data(results[0]):  # which machines.md allows
-        return "plain", details
-    return "warned" if heard.messages and case.way != "memoize" else "Silent", details
+        return "plain", repr(results)
+    return "Changed", repr(results)
+
+
+def is_equal_unchecked(case: Case, store: Any) -> bool:
+    """Return whether a new copy of the case is read back equal if nothing is compared."""
+    if "Iterable" in case.source:  # pydantic makes it an iterator, which no second reader sees
+        return False
+    with patch("dengine._values.losses.loss_in", lambda _: ""), contextlib.suppress(Exception):
+        again = Case(case.seed)
+        results = again.round_trip(store)
+        return bool(results) and all(map(again.is_right, results))
+    return False
 
 
 def is_plain_data(value: Any) -> bool:

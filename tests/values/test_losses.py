@@ -1,4 +1,4 @@
-"""A value is compared with what it is read as. A loss is refused, or stored with one warning."""
+"""A value is compared with what it is read as. If they differ, it is refused."""
 
 import base64
 import itertools
@@ -17,8 +17,6 @@ from typing_extensions import TypedDict
 import dengine
 from dengine import errors
 from dengine._machines.base import methods_of
-from dengine._values.losses import warn_once
-from dengine._values.records import CLASSES
 
 codecs = pytest.mark.parametrize("codec", ["json", "msgpack"])
 Money = Annotated[Decimal, PlainSerializer(lambda amount: f"{amount:.2f}", when_used="json")]
@@ -77,9 +75,9 @@ def stored(store, value, codec):
 @pytest.mark.parametrize(
     ("value", "message"),
     [
-        (holding(list[User], [User(password_hash="x")]), r"omits.*field\[0\].password_hash"),
-        (holding(Session, Session("x")), "omits.*field.token"),
-        (holding(Options, {"token": "x"}), "omits.*field.token"),
+        (holding(list[User], [User(password_hash="x")]), r"field\[0\].password_hash"),
+        (holding(Session, Session("x")), "field.token"),
+        (holding(Options, {"token": "x"}), "field.token"),
         (holding(Any, [pydantic.SecretStr("x")]), "`SecretStr` would be read as `str`"),
         (holding(bytes, b"abc", ser_json_bytes="base64"), "a different `bytes`"),
         (holding(bytes, b"abc", ser_json_bytes="hex"), "a different `bytes`"),
@@ -88,7 +86,7 @@ def stored(store, value, codec):
         (holding(Minutes | None, timedelta(hours=1)), "a different `timedelta`"),
     ],
 )
-def test_a_certain_loss_is_refused(store, codec, value, message):
+def test_a_loss_is_refused_with_its_place(store, codec, value, message):
     with pytest.raises(errors.ArgumentError, match=message):
         stored(store, value, codec)
     assert store.count("v/") == 0
@@ -112,64 +110,45 @@ def test_a_duration_in_milliseconds_is_refused(store, codec):
         (date | str, "2000-01-02"),
         (Found | Failed, Failed("no")),
         (Annotated[dict, PlainSerializer(lambda _: {})], {"a": 1}),
+        (Annotated[str, AfterValidator(lambda text: "#" + text)], "a"),
+        (Annotated[int, AfterValidator(lambda _: next(ticks))], 0),
+        (dict[str, Any], {"id": UUID(int=1)}),
+        (list[Any], [Found("a")]),
+        (Any, {date.min}),
+        (Any, {2026: 1}),
+        (Any, b"abc"),
+        (Any, datetime(2026, 1, 2, tzinfo=UTC)),
     ],
 )
-def test_any_other_loss_is_stored_with_one_warning(store, caplog, codec, hint, value):
-    model = holding(hint, value)
-    assert stored(store, model, codec) == stored(store, model, codec) != model
-    [message] = caplog.messages
-    assert f"the field {type(model).__name__}.field is not read back" in message
+def test_a_field_that_would_change_is_refused(store, codec, hint, value):
+    with pytest.raises(errors.ArgumentError, match=r"\$\.field.*pickle"):
+        stored(store, holding(hint, value), codec)
 
 
 @codecs
 @pytest.mark.parametrize(
-    "value",
+    ("value", "read"),
     [
-        holding(Money, "0.50"),
-        holding(list[User], [User()]),
-        holding(dict[str, Any], {"id": UUID(int=1), "pair": (1, 2), "on": {date.min}}),
-        holding(list[Any], [Found("a"), User(password_hash="x")]),
-        holding(Annotated[str, AfterValidator(lambda text: "#" + text)], "a"),
-        holding(Annotated[int, AfterValidator(lambda _: next(ticks))], 0),
-        holding(pydantic.Base64Bytes, base64.b64encode(b"abcd")),
-        assigned(Annotated[str, AfterValidator(str.strip)], "", " a ", extra="forbid"),
-        assigned(
-            Annotated[list[timedelta], AfterValidator(sorted)], [], [timedelta(99), timedelta(1)]
-        ),
-        assigned(str, "", UUID(int=1)),
-        assigned(int, 0, "5"),
+        (holding(Money, "0.50"), Decimal("0.5")),
+        (holding(list[User], [User()]), [User()]),
+        (holding(dict[str, Any], {"pair": (1, 2)}), {"pair": [1, 2]}),
+        (holding(Annotated[str, AfterValidator(str.strip)], " a "), "a"),
+        (holding(pydantic.Base64Bytes, base64.b64encode(b"abcd")), b"abcd"),
+        (assigned(UUID, UUID(int=0), str(UUID(int=1))), UUID(int=1)),
+        (assigned(int, 0, "5"), 5),
     ],
 )
-def test_conversions_and_validators_lose_nothing(store, caplog, codec, value):
-    stored(store, value, codec)
-    assert caplog.messages == []
+def test_what_is_equal_or_stands_for_the_declared_type_is_stored(store, codec, value, read):
+    assert stored(store, value, codec).field == read
 
 
 @codecs
 @pytest.mark.parametrize("samples", [[1], [1, 2]])
-def test_a_field_that_cannot_be_compared_is_stored_with_one_warning(store, caplog, codec, samples):
-    model = holding(Annotated[numpy.ndarray, *Samples.__metadata__], samples)
-    assert stored(store, model, codec).field.tolist() == samples
-    [message] = caplog.messages
-    assert f"the field {type(model).__name__}.field is not read back" in message
-
-
-@pytest.mark.parametrize("value", [{2026: 1}, b"abc", datetime(2026, 1, 2, tzinfo=UTC)])
-def test_what_only_json_converts_is_a_loss_in_msgpack(store, caplog, value):
-    stored(store, holding(Any, value), "json")
-    assert len(caplog.messages) == isinstance(value, bytes)
-    caplog.clear()
-    stored(store, holding(Any, value), "msgpack")
-    assert len(caplog.messages) == 1
-
-
-def test_looking_for_a_loss_leaves_the_value_alone(store):
-    def sort(numbers):
-        numbers.sort()
-        return numbers
-
-    model = assigned(Annotated[Any, AfterValidator(sort)], [], [2, 1])
-    assert (stored(store, model, "json").field, model.field) == ([1, 2], [2, 1])
+def test_an_array_in_a_field_must_keep_its_items_and_their_type(store, codec, samples):
+    hint = Annotated[numpy.ndarray, *Samples.__metadata__]
+    assert stored(store, holding(hint, samples), codec).field.tolist() == samples
+    with pytest.raises(errors.ArgumentError, match="a different `ndarray`"):
+        stored(store, holding(hint, numpy.array(samples, "uint8")), codec)
 
 
 def test_a_view_may_be_made_before_its_forward_references_are_resolved(store, monkeypatch):
@@ -177,35 +156,24 @@ def test_a_view_may_be_made_before_its_forward_references_are_resolved(store, mo
     outer = create_model("Outer", inner=(inner, ...))
     view = store.typed("v/", outer)
     monkeypatch.setitem(globals(), "Later", User)
-    with pytest.raises(errors.ArgumentError, match=r"omits.*inner\.owner\.password_hash"):
+    with pytest.raises(errors.ArgumentError, match=r"inner\.owner\.password_hash"):
         view["k"] = outer(inner={"owner": {"password_hash": "x"}})
 
 
-def test_the_names_of_extra_fields_do_not_multiply_the_warnings(store, caplog):
-    class Prices(BaseModel, extra="allow"):
-        @pydantic.model_serializer
-        def rounded(self):
-            return {name: round(price) for name, price in self}
-
-    for name in "ab":
-        stored(store, Prices(**{name: 0.1}), "json")
-    assert len(caplog.messages) == 1
-    assert warn_once.cache_info().maxsize == CLASSES
-
-
-def test_a_machine_warns_of_its_arguments_and_results(caplog):
+def test_a_machine_refuses_arguments_and_results_that_would_change():
     given, returned = holding(Money, "0.001"), holding(Money, "0.001")
 
     class Till(dengine.Machine):
         @dengine.command
-        def take(self, price: type(given)) -> type(returned): ...
+        def take(self, price: type(given), notes: dict) -> type(returned): ...
 
     method = methods_of(Till)["take"]
-    for _ in range(2):
-        method.encode([given], {})
-    assert len(caplog.messages) == 1
-    method.result(returned)
-    assert len(caplog.messages) == 2
+    with pytest.raises(errors.RequestError, match=r"\[0\]\.field"):
+        method.encode([given, {}], {})
+    with pytest.raises(errors.RequestError, match="`Decimal` would be read as `str`"):
+        method.encode([{"field": "1"}, {"tip": Decimal(1)}], {})
+    with pytest.raises(ValueError, match="a different `Decimal`"):
+        method.result(returned)
 
 
 @codecs
@@ -252,6 +220,6 @@ def test_excluded_array_of_one_element_is_refused_only_if_it_differs(tmp_path):
     with dengine.open(tmp_path / "s", strategy="MemFirst") as store:
         view = store.typed("v/", Layer)
         view["a"] = Layer()
-        with pytest.raises(errors.ArgumentError, match="omits"):
+        with pytest.raises(errors.ArgumentError, match="bias"):
             view["a"] = Layer(bias=[1])
         assert view["a"].bias.tolist() == [0]

@@ -113,6 +113,11 @@ def declared(kind, result):
         (Iterable[UUID], [UUID(int=7)]),
         (list[Place], [Found("Bonn")]),
         (Page, Page([Labeled("Bonn")])),
+        (list[Found], [Labeled("Bonn")]),
+        (Report, Report(data=UUID(int=7))),
+        (dict, {"price": Decimal("9.50")}),
+        (dict, {"user": Shown()}),
+        (Any, Found("Bonn")),
     ],
 )
 def test_the_caller_gets_its_own_result_with_one_warning(store, caplog, kind, result):
@@ -129,10 +134,9 @@ def test_the_caller_gets_its_own_result_with_one_warning(store, caplog, kind, re
         (Price, Price(0), Price(0)),
         (Price, {"cents": 1}, Price(1)),
         (Marked, {"city": "Bonn"}, Marked(city="Bonn")),
-        (list[Found], (Labeled("Bonn"),), [Found("Bonn")]),
+        (list[Found], (Found("Bonn"),), [Found("Bonn")]),
         (Page[Labeled], Page([Labeled("Bonn")]), Page([Labeled("Bonn")])),
-        (Report, Report(data=(UUID(int=7),)), Report(data=[str(UUID(int=7))])),
-        (Any, Price(1), {"cents": 100}),
+        (Report, Report(data=(7,)), Report(data=[7])),
     ],
 )
 def test_what_is_equal_or_converted_is_cached(store, caplog, codec, kind, result, read):
@@ -176,7 +180,7 @@ def test_a_hit_has_the_defaults_that_the_function_made(store, codec):
     clock[0] = 2
     queue.append(1)
     assert miss == function() == result
-    assert function()[0].model_fields_set == miss[0].model_fields_set == {"at", "waiting", "seen"}
+    assert function()[0].model_fields_set == miss[0].model_fields_set == set()
 
 
 @pytest.mark.parametrize("codec", ["json", "msgpack"])

@@ -1,9 +1,10 @@
-"""msgspec and pydantic convert values, and a write is refused only if it would destroy one."""
+"""What is written is read back equal, or the write is refused."""
 
 from collections import OrderedDict
 from collections.abc import Iterable, Reversible
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime
+from decimal import Decimal
 from math import inf, isnan, nan
 from typing import Any
 from uuid import UUID, uuid4
@@ -50,6 +51,31 @@ class Price:
 
     def __post_init__(self):
         self.cents *= 100
+
+
+@dataclass
+class Cart:
+    prices: list[int]
+    total: int = field(init=False)
+
+    def __post_init__(self):
+        self.total = sum(self.prices)
+
+
+@dataclass
+class Event:
+    at: datetime
+    in_utc: datetime
+
+
+class Noted(pydantic.BaseModel):
+    _note: str = ""
+
+
+def noted(note):
+    value = Noted()
+    value._note = note
+    return value
 
 
 class Person(pydantic.BaseModel):
@@ -121,6 +147,21 @@ def test_json_never_turns_bytes_into_other_text(store, containers, pair):
         (Data[Draft], Data(Draft(notes="urgent"))),
         (Measurement, Measurement(value=[nan])),
         (list[Measurement], [Measurement(error=inf)]),
+        (Any, [Pet(2)]),
+        (Any, Struct(1)),
+        (Any, Person(name="a")),
+        (Any, [(1, {2})]),
+        (dict, {"id": UUID(int=1)}),
+        (dict, {"price": Decimal("9.50"), "pair": (1, 2)}),
+        (dict, {"at": datetime(2030, 1, 1, 0, 30, tzinfo=ZoneInfo("Europe/Berlin"))}),
+        (Pet, Pet(1, Decimal(1))),
+        (Pet, Dog(1)),
+        (Pet, {"id": 1, "age": 3}),
+        (Person, {"name": "a", "age": 3}),
+        (Price, Price(1)),
+        (Noted, noted("by hand")),
+        (set[int], [1, 1]),
+        (Iterable[Draft], [Draft(notes="urgent")]),
     ],
 )
 def test_a_value_that_would_be_destroyed_is_never_stored(store, caplog, codec, kind, value):
@@ -141,33 +182,45 @@ def test_a_value_that_would_be_destroyed_is_never_stored(store, caplog, codec, k
 @pytest.mark.parametrize(
     ("kind", "value", "read"),
     [
-        (Any, (1, Pet(2), date(2000, 1, 2)), [1, {"id": 2, "name": ""}, "2000-01-02"]),
-        (Any, Struct(1), {"type": "Struct", "VALUE": 1}),
+        (Any, (1, {"a": [(2, "(")]}), [1, {"a": [[2, "("]]}]),
         (Data, Data((1,)), Data([1])),
-        (Any, Person(name="a"), {"name": "a", "born": None}),
         (Struct, {"type": "Struct", "VALUE": 1}, Struct(1)),
         (Pet, {"id": 1}, Pet(1)),
         (dict[date, Color], {"2000-01-02": "blue"}, {date(2000, 1, 2): Color.BLUE}),
         (set[Color], ["blue"], {Color.BLUE}),
         (tuple[float, ...], [1], (1.0,)),
         (Model | None, None, None),
-        (dict, {"id": UUID(int=1), "set": {Color.RED}}, {"id": str(UUID(int=1)), "set": ["1"]}),
-        (Pet, Dog(1), Pet(1)),
-        (Pet, {"id": 1, "age": 3}, Pet(1)),
         (Price, {"cents": 1}, Price(1)),
         (Private, Private(), Private()),
         (Draft, Draft(), Draft()),
-        (Any, Model(userName="Ada"), {"name": "Ada", "born": None}),
         (list[Person | Measurement], [Measurement(value=1)], [Measurement(value=1)]),
-        (
-            datetime,
-            datetime(2025, 10, 26, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin")),
-            datetime(2025, 10, 26, 1, 30, tzinfo=UTC),
-        ),
     ],
 )
-def test_the_documented_conversions(store, codec, kind, value, read):
+def test_what_is_no_difference(store, codec, kind, value, read):
     assert stored(store, kind, value, codec) == read
+
+
+@codecs
+def test_a_derived_field_may_be_out_of_date(store, codec):
+    cart = Cart([1])
+    cart.prices.append(2)
+    assert stored(store, Cart, cart, codec).total == 3
+
+
+@codecs
+@pytest.mark.parametrize("fold", [0, 1])
+def test_an_aware_datetime_keeps_its_offset(store, codec, fold):
+    at = datetime(2025, 10, 26, 2, 30, fold=fold, tzinfo=ZoneInfo("Europe/Berlin"))
+    event = Event(at, at.astimezone(UTC))
+    [(key, [read])] = stored(store, dict[datetime, list[Event]], {at: [event]}, codec).items()
+    assert key.isoformat() == read.at.isoformat() == at.isoformat()
+    assert read.in_utc.isoformat() == event.in_utc.isoformat()
+
+
+def test_a_view_with_msgpack_writes_no_digit_that_json_would_read(store):
+    store.typed("v/", int, codec="msgpack")["k"] = 55
+    with pytest.raises(errors.DecodeError):
+        store.typed("v/", int)["k"]
 
 
 @codecs
@@ -177,7 +230,6 @@ def test_the_documented_conversions(store, codec, kind, value, read):
         (Iterable[UUID], [UUID(int=1)], [UUID(int=1)]),
         (dict[str, Reversible[Iterable[Pet]]], {"a": [[Pet(1)]]}, {"a": [[Pet(1)]]}),
         (Iterable[Person] | None, (Person(name="a"),), [Person(name="a")]),
-        (Iterable[Draft], [Draft(notes="0.6 stored this")], [Draft()]),
         (Iterable[UUID], ["not a UUID"], ["not a UUID"]),
         (Iterable[str], "abc", "abc"),
     ],
@@ -187,7 +239,7 @@ def test_an_iterable_is_read_as_a_list_where_that_succeeds(store, codec, kind, v
     assert store.once("once", lambda: value, kind, codec=codec) == read
 
 
-def test_a_command_gets_plain_items_for_an_iterable_and_says_so(caplog):
+def test_a_command_takes_only_plain_items_for_an_iterable():
     """Logs of earlier releases must replay to the same state."""
 
     class Guard(dengine.Machine):
@@ -195,12 +247,14 @@ def test_a_command_gets_plain_items_for_an_iterable_and_says_so(caplog):
         def block(self, users: Iterable[UUID]) -> None: ...
 
     method = methods_of(Guard)["block"]
-    assert method.decode(method.encode([[UUID(int=1)]], {})) == ([str(UUID(int=1))],)
-    assert "block gets a str in place of the UUID" in caplog.text
+    assert method.decode(method.encode([[str(UUID(int=1))]], {})) == ([str(UUID(int=1))],)
+    with pytest.raises(errors.RequestError, match="`UUID` would be read as `str`"):
+        method.encode([[UUID(int=1)]], {})
 
 
-def test_only_json_turns_nan_into_none(store):
-    assert stored(store, list[float | None], [nan, inf], "json") == [None, None]
+def test_only_msgpack_has_nan(store):
+    with pytest.raises(errors.ArgumentError, match="codec='msgpack' can store it"):
+        stored(store, list[float | None], [nan, inf], "json")
     assert isnan(stored(store, float, nan, "msgpack"))
 
 
@@ -231,15 +285,6 @@ def test_plain_data_gets_its_defaults_once(store, codec, kind):
     view = store.typed("v/", list[kind], codec=codec)
     view["k"] = [{}]
     assert view["k"][0].id == view["k"][0].id
-
-
-@codecs
-def test_a_memoized_result_shows_an_undeclared_model_with_its_aliases(store, codec):
-    def page() -> tuple[Person, dict]:
-        return Person(name="Ada"), {"user": Model(userName="Ada")}
-
-    found = dengine.Cache(store, codec=codec).memoize()(page)()
-    assert found == (Person(name="Ada"), {"user": {"userName": "Ada", "born": None}})
 
 
 def test_modify_may_return_a_declared_none_after_changing_its_argument(store):

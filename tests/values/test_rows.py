@@ -7,7 +7,7 @@ from typing import Any, Optional
 from uuid import UUID
 
 import pytest
-from pydantic import BaseModel, computed_field
+from pydantic import BaseModel
 from sqlalchemy import event
 from sqlalchemy.orm import load_only
 from sqlmodel import Field, Relationship, Session, SQLModel, create_engine, select
@@ -48,19 +48,6 @@ class Page(BaseModel):
 class Note(SQLModel, table=True):
     id: int = Field(primary_key=True)
     text: str = ""
-
-
-class Tag(SQLModel, table=True):
-    name: str = Field(primary_key=True)
-
-    @property
-    def slug(self):
-        return self.name.lower()
-
-
-class Envelope(BaseModel):
-    data: Any = None
-    note: str = ""
 
 
 class Books(dengine.Machine):
@@ -106,9 +93,9 @@ def test_a_row_that_a_commit_has_expired_is_stored_whole(store, session):
     assert store.typed("v/", Invoice)["k"].total == 2
 
 
-def test_a_view_warns_that_it_drops_related_rows(store, caplog):
-    store.typed("v/", Invoice)["k"] = Invoice(lines=[Line(text="tea")])
-    assert "the field Invoice.lines is not read back" in caplog.text
+def test_a_view_refuses_related_rows(store):
+    with pytest.raises(dengine.errors.ArgumentError, match="lines` would be lost"):
+        store.typed("v/", Invoice)["k"] = Invoice(lines=[Line(text="tea")])
 
 
 def test_a_machine_gets_and_saves_rows():
@@ -123,18 +110,12 @@ def test_a_memoized_row_is_converted_from_its_attributes(store, session):
     assert memoized(store, list[InvoiceShown], [session.get(Invoice, 1)]) == (shown, shown, True)
 
 
-def test_a_memoized_row_may_be_declared_as_its_base_class(store, session):
-    base = InvoiceBase()
-    assert memoized(store, InvoiceBase, session.get(Invoice, 1)) == (base, base, True)
-
-
-@pytest.mark.parametrize("kind", [Any, Invoice])
-def test_a_memoized_row_never_loses_its_related_rows(store, session, caplog, kind):
-    first, second, _ = memoized(store, kind, row := session.get(Invoice, 1))
+def test_a_memoized_row_never_loses_its_related_rows(store, session, caplog):
+    first, second, _ = memoized(store, Invoice, row := session.get(Invoice, 1))
     assert first is second is row
     assert caplog.text.count("the related rows in Invoice.lines would be lost") == 1
     assert (without_lines := session.get(Invoice, 2)).lines == []
-    assert memoized(store, kind, without_lines)[2] == (kind is Invoice)
+    assert memoized(store, Invoice, without_lines)[2]
 
 
 class Due(BaseModel):
@@ -146,7 +127,7 @@ class Due(BaseModel):
     ("kind", "is_cached", "tables"),
     [
         (Due, True, []),
-        (InvoiceBase, True, []),
+        (InvoiceBase, False, []),
         (InvoiceShown, True, ["line"]),
         (Invoice, False, []),
         (Any, False, []),
@@ -231,34 +212,14 @@ def test_memoize_neither_loads_nor_invents_a_deferred_column(store, session, kin
     assert [each.model_dump() for each in memoized(store, kind, row)[:2]] == [{"id": 1}] * 2
 
 
-def test_an_undeclared_row_becomes_a_dict_only_if_that_has_all_its_attributes(store, caplog):
-    assert memoized(store, Any, Tag(name="A"))[1].slug == "a"
-    assert "Tag.slug; annotate the function" in caplog.text
-    assert memoized(store, Any, Note(id=1))[1:] == ({"id": 1, "text": ""}, True)
-
-
-@pytest.mark.parametrize("codec", ["json", "msgpack"])
-def test_a_view_converts_a_row_from_its_attributes(store, session, codec):
-    (view := store.typed("v/", list[InvoiceShown], codec=codec))["k"] = [session.get(Invoice, 1)]
-    assert view["k"] == [InvoiceShown(lines=[LineShown(text="tea")])]
+def test_a_view_refuses_a_row_in_the_place_of_another_model(store, session):
+    with pytest.raises(dengine.errors.ArgumentError, match="`Invoice` would be read as"):
+        store.typed("v/", list[InvoiceShown])["k"] = [session.get(Invoice, 1)]
 
 
 @pytest.mark.parametrize("codec", ["json", "msgpack"])
 def test_an_expired_row_in_a_model_is_stored_whole(store, session, codec):
-    session.add(row := Note(id=1, text="kept"))
+    session.add(row := Invoice(id=3, total=Decimal(2)))
     session.commit()
-    (view := store.typed("v/", Envelope, codec=codec))["k"] = Envelope(data=row)
-    assert view["k"].data == {"id": 1, "text": "kept"}
-
-
-@pytest.mark.parametrize("codec", ["json", "msgpack"])
-def test_a_memoized_envelope_is_sent_as_it_was(store, codec):
-    class Square(BaseModel):
-        @computed_field
-        def area(self) -> int:
-            return 4
-
-    for data, is_cached in ((Square(), False), (LineShown(text="tea"), True)):
-        _, read, was_hit = memoized(store, Envelope, sent := Envelope(data=data), codec)
-        assert read.model_dump(exclude_unset=True) == sent.model_dump(exclude_unset=True)
-        assert was_hit == is_cached
+    (view := store.typed("v/", Page, codec=codec))["k"] = Page(invoices=[row])
+    assert view["k"].invoices[0].total == 2

@@ -36,7 +36,7 @@ def call(
             return json.loads(response.body)["result"]
         import msgspec  # lazy: untyped JSON calls do not need it
 
-        return method.result(msgspec.msgpack.decode(response.body)["result"])
+        return method.received(msgspec.msgpack.decode(response.body)["result"])
 
     check_consistency(consistency)
     is_query = method is not None and not method.changes
@@ -73,9 +73,10 @@ def encode_msgpack(arguments: object) -> bytes:
     import msgspec
 
     from dengine._values.models import encode_argument
+    from dengine._values.offsets import for_sending
 
     try:
-        return msgspec.msgpack.encode(arguments, enc_hook=encode_argument)
+        return msgspec.msgpack.encode(for_sending(arguments), enc_hook=encode_argument)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise RequestError(
             f"the arguments cannot be encoded as JSON or MessagePack ({error}); use plain data"

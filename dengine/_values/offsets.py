@@ -1,0 +1,57 @@
+"""Keeps the offsets of aware datetimes in msgpack, whose timestamps are in UTC.
+
+Such a datetime is written as text, which msgspec reads where a datetime is declared.
+"""
+
+from __future__ import annotations
+
+import re
+from datetime import datetime
+from typing import Any
+
+import msgspec
+
+from dengine._model.interrupts import ignoring
+from dengine._values.records import encode_model, is_model, is_untyped, types_in, within
+
+KEPT = (bytes, bytearray, memoryview, msgspec.msgpack.Ext, msgspec.Raw)
+pack = msgspec.msgpack.Encoder(enc_hook=lambda _: None).encode
+find_timestamp = re.compile(rb"\xff(?<=[\xd6\xd7\x0c]\xff)").search
+
+
+def may_have_datetimes(kind: object) -> bool:
+    return is_untyped(kind) or datetime in types_in(kind)
+
+
+def has_lost_offsets(written: object, data: bytes, read: object) -> bool:
+    if 0xFF in data and find_timestamp(data):  # one byte is found much faster
+        with ignoring(TypeError):
+            return as_plain(written) != as_plain(read)
+    return False
+
+
+def with_offsets(value: object) -> Any:
+    """Return a value as plain data and models, with text for each datetime that is not in UTC."""
+
+    def convert(part: object) -> object:
+        if isinstance(part, dict):
+            return {convert(key): convert(each) for key, each in part.items()}
+        if isinstance(part, (list, tuple)):
+            return tuple(map(convert, part))
+        return part.isoformat() if isinstance(part, datetime) and part.utcoffset() else part
+
+    return convert(as_plain(value, datetime, *filter(is_model, {*map(type, within(value))})))
+
+
+def for_sending(arguments: Any) -> Any:
+    """The same for a caller that does not know the declared types, and only if it is needed."""
+    with ignoring(TypeError, ValueError, OverflowError, RecursionError):  # sending reports them
+        if find_timestamp(data := pack(arguments)) and data != pack(
+            kept := with_offsets(arguments)
+        ):
+            return kept
+    return arguments
+
+
+def as_plain(value: object, *kept: type) -> object:
+    return msgspec.to_builtins(value, builtin_types=(*KEPT, *kept), enc_hook=encode_model)

@@ -1,0 +1,164 @@
+"""Keeps the stored fields that a class does not know when a program writes a record back.
+
+They belong to a newer or older version of the class, which another process may be running.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from decimal import Decimal
+from typing import Any
+
+import msgspec
+
+from dengine._model.interrupts import ignoring, pass_interrupt
+from dengine._model.types import Decode, Encode
+from dengine._values import records
+from dengine._values.differences import Part, Place, differences
+from dengine._values.records import SCALARS, SEQUENCES, is_model, is_record, unknown_keys
+
+# A decoded value, or a part of it, and its plain form, which these functions change.
+Pair = tuple[Any, Any]
+PLAIN: dict[str, tuple[Encode, Decode]] = {
+    "json": (  # a number keeps all its digits
+        msgspec.json.Encoder(decimal_format="number").encode,
+        msgspec.json.Decoder(float_hook=Decimal).decode,
+    ),
+    "msgpack": (msgspec.msgpack.encode, msgspec.msgpack.decode),
+}
+
+
+class Merger:
+    """Does that for one type and codec."""
+
+    def __init__(self, codec: str, encode: Encode, decode: Decode) -> None:
+        self.encode_plain, self.decode_plain = PLAIN[codec]
+        self.encode = encode
+        self.decode = decode
+
+    def is_complete(self, stored: bytes, value: object) -> bool:
+        """Return True if the value that was decoded from `stored` has all of it. This is quick."""
+        try:
+            return self.encode(value) == stored
+        except Exception as error:
+            pass_interrupt(error)
+            return False
+
+    def merge(self, stored: bytes, data: bytes) -> bytes:
+        """Add the unknown fields of `stored` to `data`. Raise ValueError if one has no place."""
+        value = None
+        with ignoring(Exception):  # a value of another type is replaced
+            value = self.decode(stored)
+        if value is None or self.is_complete(stored, value):
+            return data
+        old = value, self.decode_plain(stored)
+        self.drop_consumed(old)
+        if not has_unknown(old):
+            return data
+        new = self.decode(data), self.decode_plain(data)
+        self.carry(old, new, "$")
+        self.drop_consumed(new)
+        return self.encode_plain(new[1])
+
+    def drop_consumed(self, whole: Pair) -> None:
+        """Remove the keys that are no fields, but that a validator reads."""
+        groups: dict[tuple[type, object], list[dict[object, object]]] = defaultdict(list)
+        for (value, plain), key in unknown_in(whole):
+            if is_model(type(value)):
+                groups[type(value), key].append(plain)
+        data = self.encode_plain(whole[1])
+        for key, holders in [
+            (key, holders)
+            for (_, key), holders in groups.items()
+            if self.is_consumed(data, self.without(key, holders, whole[1]))
+        ]:
+            for holder in holders:
+                del holder[key]
+
+    def without(self, key: object, holders: list[dict[object, object]], plain: object) -> bytes:
+        removed = [each.pop(key) for each in holders]
+        data = self.encode_plain(plain)
+        for holder, each in zip(holders, removed, strict=True):
+            holder[key] = each
+        return data
+
+    def is_consumed(self, data: bytes, reduced: bytes) -> bool:
+        with ignoring(Exception):  # a default such as the time differs in any two reads
+            return not self.changes(data, reduced) <= self.changes(data, data)
+        return True
+
+    def changes(self, first: bytes, second: bytes) -> set[Place]:
+        return {each.place for each in differences(Part(self.decode(first), self.decode(second)))}
+
+    def carry(self, old: Pair, new: Pair, path: str) -> None:
+        (old_value, old_plain), (new_value, new_plain) = old, new
+        if type(old_value) is not type(new_value) or type(old_plain) is not type(new_plain):
+            return
+        for key in unknown_keys(*old):
+            if isinstance(new_plain, dict):
+                new_plain.setdefault(key, old_plain[key])
+            elif key == len(new_plain):
+                new_plain.append(old_plain[key])
+        before, after = parts_of(old), parts_of(new)
+        is_set = isinstance(old_value, (set, frozenset))
+        if is_set and old_value == new_value:
+            new_plain[:] = old_plain
+            return
+        if type(old_value) in SEQUENCES:
+            before, after = self.by_content(before), self.by_content(after)
+        for name, part in before.items():
+            if not has_unknown(part):
+                continue
+            if name in after and not is_set:
+                self.carry(part, after[name], f"{path}.{name}" if is_record(old_value) else path)
+            elif is_set or (not is_record(old_value) and after.keys() - before.keys()):
+                (holder, _), key = next(unknown_in(part))
+                raise ValueError(
+                    f"the stored items of `{path}` have the field {key!r:.50}, which "
+                    f"`{type(holder).__name__}` lacks, and they have changed too much to tell "
+                    "where it belongs; add it to the class, or replace the value with `put`"
+                )
+
+    def by_content(self, items: dict[object, Pair]) -> dict[object, Pair]:
+        """Name the items of a list so that one which has only moved keeps its name."""
+        equal: dict[bytes, list[Pair]] = defaultdict(list)
+        for item in items.values():
+            equal[self.encode(item[0])].append(item)
+        return {
+            (data, len(alike), position): item
+            for data, alike in equal.items()
+            for position, item in enumerate(alike)
+        }
+
+
+def has_unknown(pair: Pair) -> bool:
+    return any(unknown_in(pair))
+
+
+def unknown_in(pair: Pair) -> Iterator[tuple[Pair, object]]:
+    """Yield each unknown key, at any depth, after the record that lacks it."""
+    for key in unknown_keys(*pair):
+        yield pair, key
+    for part in parts_of(pair).values():
+        yield from unknown_in(part)
+
+
+def parts_of(pair: Pair) -> dict[object, Pair]:
+    """Return the members that may hold records, by name, key or index."""
+    value, plain = pair
+    forms: Mapping[Any, object] = {}
+    if (members := records.members(value)) is None:
+        return {}
+    if is_record(value):
+        forms = records.by_field(type(value), members, plain)
+    elif isinstance(value, Mapping) and isinstance(plain, dict):
+        is_named = members.keys() <= plain.keys()  # otherwise the keys keep their order
+        forms = plain if is_named else dict(zip(members, plain.values(), strict=False))
+    elif isinstance(plain, list):
+        forms = dict(enumerate(plain))
+    return {
+        name: (member, forms[name])
+        for name, member in members.items()
+        if name in forms and type(member) not in SCALARS
+    }
