@@ -101,37 +101,43 @@ class Typed(TypedBase[T]):
     ) -> T:
         """Atomically replace the key's value with `function(value)`, and return the new value.
 
+        Stored fields that the class does not know are kept.
+
         Args:
             key: The key, without the prefix.
             function: Returns the new value for the old one. It runs again after a conflict.
             default: If the key is missing, the function gets a copy of this. Without a default,
                 KeyError is raised.
-            ttl: The key's new time to live. As in `put`, this replaces the old one, so by
-                default the key no longer expires.
+            ttl: The key's new time to live. By default, it keeps its TTL or lease.
             fence: A lock, or its (name, token) pair. Write only while that lock is held.
         """
 
-        def read(t: TypedTransaction[T]) -> T:
-            old: T = t.get(key, NO_DEFAULT)
-            if old is NO_DEFAULT:
+        name = self._key(key)
+        codec = self._codec
+
+        def change(t: Transaction) -> T:
+            data = stored = t.get(name)
+            if data is None:
                 if default is NO_DEFAULT:
                     raise KeyError(key)
-                old = self._decode(*self._encode(key, default))
-            return old
-
-        def change(t: TypedTransaction[T]) -> T:
-            old = read(t)
+                data = codec.encode(name, default)
+            old = codec.decode(name, data)
+            is_complete = not codec.merger or codec.merger.is_complete(data, old)
             new = function(old)
             is_suspect = new is None and is_true(old) and not allows_none(self._kind)
-            if is_suspect and self._encode(key, old) != self._encode(key, read(t)):
+            if is_suspect and codec.encode(name, old) != codec.encode(
+                name, codec.decode(name, data)
+            ):
                 raise ArgumentError(
                     "the function changed its argument but returned None, so nothing was "
                     "written; return the new value"
                 )
-            t.put(key, new, ttl=ttl)
+            t.put(name, codec.encode(name, new, None if is_complete else stored), ttl=ttl)
+            if ttl is None and stored is not None:
+                t._record.keep_lease(name.encode())
             return new
 
-        return self.transact(change, fence=fence)
+        return self._store.transact(change, fence=fence, timeout=None)
 
     def transact(
         self,
@@ -319,8 +325,14 @@ class TypedTransaction(TransactionBase[T]):
     def put(
         self, key: str, value: T, *, ttl: Duration | None = None, lease: LeaseOrId | None = None
     ) -> None:
-        """Set a key when the transaction commits."""
-        self._transaction.put(*self._view._encode(key, value), ttl=ttl, lease=lease)
+        """Set a key when the transaction commits.
+
+        If the transaction has read the key, stored fields that the class does not know are kept.
+        """
+        key = self._view._key(key)
+        codec = self._view._codec
+        stored = self._transaction._record.seen(key.encode()) if codec.merger else None
+        self._transaction.put(key, codec.encode(key, value, stored), ttl=ttl, lease=lease)
 
     def delete(self, key: str) -> None:
         """Delete a key, if it exists, when the transaction commits. This does not read the key."""

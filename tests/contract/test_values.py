@@ -3,7 +3,7 @@
 import asyncio
 import io
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import date, timedelta
 from functools import partial
 
@@ -137,6 +137,38 @@ def test_modify_and_transact(db):
     assert runs == [[1, 1], [7]]
 
 
+def test_modify_keeps_the_ttl_or_lease(db):
+    counts = wrapped(db, db.typed("counts/", int))
+    runs = []
+
+    def count(n):
+        runs.append(n)
+        return n + 1
+
+    counts.put("code", 0, ttl=300)
+    assert (counts.modify("code", count), runs) == (1, [0])
+    assert 200 < db.item("counts/code").remaining <= 300
+    counts.modify("code", count, ttl=3600)
+    assert db.item("counts/code").remaining > 3500
+    with db.lease(600) as lease:
+        counts.put("worker", 0, lease=lease)
+        assert counts.modify("worker", count) == 1
+    assert counts.get("worker") is None
+    for _ in range(2):
+        counts.modify("plain", count, default=0)
+    assert db.item("counts/plain").lease is None
+
+
+@pytest.mark.parametrize("codec", ["json", "msgpack"])
+def test_modify_keeps_the_fields_that_its_class_lacks(db, codec):
+    plain, users = (wrapped(db, db.typed("u/", kind, codec=codec)) for kind in (dict, User))
+    plain.put("eve", {"name": "Eve", "is_blocked": True})
+    users.modify("eve", lambda user: replace(user, name="Eva"))
+    assert plain.get("eve") == {"name": "Eva", "born": "1815-12-10", "tags": [], "is_blocked": True}
+    users.put("eve", User("Eve"))
+    assert "is_blocked" not in plain.get("eve")
+
+
 def test_typed_watch(db):
     flags = wrapped(db, db.typed("flags/", bool | None))
     with flags.watch(timeout=20) as watch:
@@ -155,13 +187,13 @@ def test_once(db):
         raise OSError("first attempt")
 
     with pytest.raises(OSError, match="first attempt"):
-        db.once("admin", fail)
+        db.once("admin", fail, dict)
     with pytest.raises(errors.ArgumentError):
-        db.once("admin", object)
+        db.once("admin", object, dict)
     with pytest.raises(errors.RequestError, match="its own result"):
-        db.once("admin", lambda: unwrapped(db).once("admin", fail))
+        db.once("admin", lambda: unwrapped(db).once("admin", fail, dict), dict)
     assert db.once("admin", lambda: User("Ada"), User) == User("Ada")
-    assert db.once("admin", fail)["name"] == "Ada"
+    assert db.once("admin", fail, dict)["name"] == "Ada"
     assert [key for key, _ in db.scan().items] == [b"admin"]
 
 

@@ -24,7 +24,7 @@ from typing import (
 
 from dengine._model.arguments import Duration, LeaseOrId, as_bytes, is_empty_range
 from dengine._model.outcomes import Operations
-from dengine._model.types import Bytes
+from dengine._model.types import Bytes, Item
 from dengine._system.clock import monotonic
 from dengine._system.fork_hooks import call_after_fork
 from dengine.errors import ConflictError, RequestError, UnavailableError
@@ -71,6 +71,7 @@ class Record:
         self.ranges: dict[Bounds, list[KeyValue]] = {}
         self.writes: dict[bytes, dict[str, Fields]] = {}  # the last operation on each key
         self.in_ranges: dict[bytes, KeyValue] = {}  # these need no comparisons of their own
+        self.keeping: Fields | None = None  # a put that leaves the key's lease as it is
         self.is_closed = False  # the function has returned
         self.result: Any = None  # this or its exception counts only if the reads are still valid
         self.error: Exception | None = None
@@ -97,6 +98,14 @@ class Record:
             )
         self.writes[fields["key"]] = {operation: fields}
 
+    def keep_lease(self, key: bytes) -> None:
+        """Make the only write, a put of a key that was read, keep its lease."""
+        self.keeping = self.writes[key]["put"]
+
+    def is_as_read(self, key: bytes, item: Item) -> bool:
+        read = self.reads[key]
+        return read is not None and read[2] == item.mod_revision
+
     def compare(self) -> Operations:
         """Return the comparisons that validate the read set.
 
@@ -108,6 +117,8 @@ class Record:
             if read is not None:
                 _, _, revision = read
             comparisons.append({"key": key, "revision": revision})
+        if self.keeping is not None:
+            comparisons.append({"key": self.keeping["key"], "lease": 0})
         for (prefix, start, end), items in self.ranges.items():
             bounds = {"prefix": prefix, "start": start, "end": end}
             comparisons += [
@@ -119,6 +130,10 @@ class Record:
     def has_key(self, key: bytes) -> bool:
         """Return whether the key has already been read or written."""
         return key in self.writes or key in self.reads or key in self.in_ranges
+
+    def seen(self, key: bytes) -> bytes | None:
+        """Return the value of a key if that needs no read."""
+        return self.value(key, None) if self.has_key(key) else None
 
     def value(self, key: bytes, default: T) -> bytes | T:
         """Return the value of a recorded key, as the transaction sees it."""

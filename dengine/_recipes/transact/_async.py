@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from typing import Any, Protocol, TypeVar
 
 from dengine._model.arguments import as_bytes, check_range
@@ -23,6 +23,7 @@ from dengine._recipes.transact import (
     retrying,
 )
 from dengine._system.clock import monotonic
+from dengine.errors import LeaseLostError
 
 T = TypeVar("T")
 
@@ -125,7 +126,9 @@ async def run_async(
             del reader  # ends its pin, so that the commit need not copy what it changes
             try:
                 if not record.must_repeat() and (
-                    (txn := record.txn(one_revision)) is None or await commit(*txn)
+                    (txn := record.txn(one_revision)) is None
+                    or await commit(*txn)
+                    or await commit_with_lease(record, retries.backend, commit)
                 ):
                     result: T = record.finish()
                     return result
@@ -140,3 +143,22 @@ async def run_async(
     finally:
         if held is not None:
             await held.aclose()
+
+
+async def commit_with_lease(
+    record: Record, backend: Any, commit: Callable[[Operations, Operations], Awaitable[bool]]
+) -> bool:
+    """Commit again if the key whose TTL or lease is to be kept has one. Its read did not tell."""
+    if (put := record.keeping) is None:
+        return False
+    asked_ms = int(monotonic() * 1000)
+    item = await backend._item(put["key"], "linearizable", None)
+    if item is None or item.lease is None or not record.is_as_read(put["key"], item):
+        return False
+    record.keeping = None
+    with suppress(LeaseLostError):  # no put can name the lease of a TTL
+        return await commit(record.compare(), [{"put": put | {"lease": item.lease}}])
+    # In whole ms like the store, which rounds down, so that many calls do not move the deadline.
+    left_ms = round(item.remaining * 1000) - (int(monotonic() * 1000) - asked_ms)
+    put["ttl"] = (max(left_ms, 1) + 0.5) / 1000
+    return await commit(record.compare(), [{"put": put}])

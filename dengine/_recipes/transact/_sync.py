@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import Any, Protocol, TypeVar
 
 from dengine._model.arguments import as_bytes, check_range
@@ -25,6 +25,7 @@ from dengine._recipes.transact import (
     retrying,
 )
 from dengine._system.clock import monotonic
+from dengine.errors import LeaseLostError
 
 T = TypeVar("T")
 
@@ -129,7 +130,9 @@ def run(
             del reader  # ends its pin, so that the commit need not copy what it changes
             try:
                 if not record.must_repeat() and (
-                    (txn := record.txn(one_revision)) is None or commit(*txn)
+                    (txn := record.txn(one_revision)) is None
+                    or commit(*txn)
+                    or commit_with_lease(record, retries.backend, commit)
                 ):
                     result: T = record.finish()
                     return result
@@ -144,3 +147,22 @@ def run(
     finally:
         if held is not None:
             held.close()
+
+
+def commit_with_lease(
+    record: Record, backend: Any, commit: Callable[[Operations, Operations], bool]
+) -> bool:
+    """Commit again if the key whose TTL or lease is to be kept has one. Its read did not tell."""
+    if (put := record.keeping) is None:
+        return False
+    asked_ms = int(monotonic() * 1000)
+    item = backend._item(put["key"], "linearizable", None)
+    if item is None or item.lease is None or not record.is_as_read(put["key"], item):
+        return False
+    record.keeping = None
+    with suppress(LeaseLostError):  # no put can name the lease of a TTL
+        return commit(record.compare(), [{"put": put | {"lease": item.lease}}])
+    # In whole ms like the store, which rounds down, so that many calls do not move the deadline.
+    left_ms = round(item.remaining * 1000) - (int(monotonic() * 1000) - asked_ms)
+    put["ttl"] = (max(left_ms, 1) + 0.5) / 1000
+    return commit(record.compare(), [{"put": put}])

@@ -1,0 +1,137 @@
+"""Programs with an older and a newer version of a class write to the same records."""
+
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import field, make_dataclass
+from typing import TypedDict
+from uuid import UUID, uuid4
+
+import attrs
+import msgspec
+import pydantic
+import pytest
+
+from dengine.errors import ArgumentError
+
+pytestmark = pytest.mark.parametrize("codec", ["json", "msgpack"])
+MAKERS = {
+    "dataclass": lambda name, fields: make_dataclass(name, fields),
+    "attrs": lambda name, fields: attrs.make_class(
+        name, {key: attrs.field(type=hint, default=default) for key, hint, default in fields}
+    ),
+    "struct": lambda name, fields: msgspec.defstruct(name, fields, rename="upper", tag=True),
+    "array": lambda name, fields: msgspec.defstruct(name, fields, array_like=True),
+    "model": lambda name, fields: pydantic.create_model(
+        name, **{key: (hint, default) for key, hint, default in fields}
+    ),
+}
+
+
+def versions(make):
+    """Return the classes Item and User of an old and a new program."""
+    for added in [], [("flag", int, 0)]:
+        item = make("Item", [("n", int, 0), *added])
+        fields = [("logins", int, 0), ("home", item | None, None)]
+        fields += [("orders", list[item] | None, None), ("cards", dict[int, item] | None, None)]
+        yield item, make("User", fields + added)
+
+
+@pytest.fixture(params=MAKERS)
+def programs(request, store, codec):
+    (item, old), (new_item, new) = versions(MAKERS[request.param])
+    views = store.typed("u/", old, codec=codec), store.typed("u/", new, codec=codec)
+    items = [new_item(n=n, flag=n) for n in range(1, 6)]
+    views[1]["k"] = new(flag=9, home=items[0], orders=items[1:4], cards={7: items[4]})
+    return *views, item
+
+
+def changing(function):
+    return lambda value: (function(value), value)[1]
+
+
+def flags(user):
+    return user.flag, user.home.flag, [each.flag for each in user.orders], user.cards[7].flag
+
+
+def test_old_and_new_workers_run_side_by_side(programs):
+    old, new, item = programs
+
+    def log_in(user):
+        user.logins += 1
+        user.home.n += 1
+        user.cards[7].n += 1
+
+    def log_in_and_flag(user):
+        log_in(user)
+        user.flag += 1
+        user.home.flag += 1
+
+    with ThreadPoolExecutor(4) as pool:
+        calls = [(old, log_in), (new, log_in_and_flag)] * 10
+        list(pool.map(lambda call: call[0].modify("k", changing(call[1])), calls))
+    old.modify("k", changing(lambda user: user.orders.insert(0, item())))
+    old.modify("k", changing(lambda user: user.orders.pop(2)))
+    old.modify("k", changing(lambda user: user.orders.reverse()))
+    assert (new["k"].logins, new["k"].cards[7].n) == (20, 25)
+    assert flags(new["k"]) == (19, 11, [4, 2, 0], 5)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [lambda user: setattr(user.orders[1], "n", 0), lambda u: u.cards.update({8: u.cards.pop(7)})],
+)
+def test_a_field_without_a_clear_place_refuses_the_write(programs, change):
+    old, new, _ = programs
+    with pytest.raises(ArgumentError, match=r"`Item` lacks.*nothing was changed"):
+        old.modify("k", changing(change))
+    assert flags(new["k"]) == (9, 1, [2, 3, 4], 5)
+
+
+def test_a_transaction_keeps_them_only_for_a_key_that_it_has_read(programs):
+    old, new, _ = programs
+    user = old["k"]
+    old.transact(lambda t: [t.put(key, value) for key, value in t.items()])
+    old.transact(lambda t: "k" in t and t.put("k", user))
+    assert flags(new["k"]) == (9, 1, [2, 3, 4], 5)
+    old.transact(lambda t: t.put("k", t.pop("k")))
+    assert flags(new["k"]) == (0, 0, [0, 0, 0], 0)
+
+
+def test_a_field_that_a_validator_or_an_alias_has_consumed_is_dropped(store, codec):
+    class User(pydantic.BaseModel):
+        full_name: str
+        age: int = pydantic.Field(0, validation_alias="years")
+        id: UUID = pydantic.Field(default_factory=uuid4)
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def rename(cls, data):
+            return data | {"full_name": data["name"]} if "name" in data else data
+
+    plain, users = store.typed("u/", codec=codec), store.typed("u/", User, codec=codec)
+    plain["k"] = {"name": "Ada", "years": 36, "is_blocked": True}
+    user = users.modify("k", lambda user: user.model_copy(update={"full_name": "Ada L."}))
+    assert plain["k"] == {"full_name": "Ada L.", "age": 36, "id": str(user.id), "is_blocked": True}
+
+
+def test_a_renamed_field_keeps_both_values(store, codec):
+    old = make_dataclass("User", [("name", str, ""), ("logins", int, 0)])
+    new = make_dataclass("User", [("title", str, ""), ("id", UUID, field(default_factory=uuid4))])
+    old, new = store.typed("u/", old, codec=codec), store.typed("u/", new, codec=codec)
+    old["k"] = {"name": "a"}
+    id = new.modify("k", changing(lambda user: setattr(user, "title", "b"))).id
+    old.modify("k", changing(lambda user: setattr(user, "logins", 1)))
+    assert (old["k"].name, old["k"].logins, new["k"].title, new["k"].id) == ("a", 1, "b", id)
+
+
+def test_a_typed_dict_keeps_them_and_another_class_does_not(store, codec):
+    class Counts(TypedDict):
+        n: int
+
+    plain = store.typed("u/", codec=codec)
+    plain["k"] = {"n": 1, "rate": 0.1}
+    store.typed("u/", Counts, codec=codec).modify("k", lambda old: {"n": old["n"] + 1})
+    assert plain["k"] == {"n": 2, "rate": 0.1}
+    cat, dog = (msgspec.defstruct(name, [], tag=True) for name in ("Cat", "Dog"))
+    plain["k"] = {"type": "Cat", "lives": 9}
+    store.typed("u/", cat | dog, codec=codec).modify("k", lambda _: dog())
+    assert plain["k"] == {"type": "Dog"}
