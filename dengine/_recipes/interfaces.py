@@ -23,6 +23,9 @@ class RangeIterator(Iterator[T]):
     empty. `in` consumes nothing, and a Store's iterators also support `len()`. A Client's hold a
     connection until they are exhausted, closed or garbage collected. With a Client or a typed view,
     `in` may load the whole range. A Client does so at a newer revision, if iteration has begun.
+
+    A second loop continues where the first one stopped. It raises RuntimeError if the first one has
+    taken all items, or after `close`. So does a set operator, once iteration has begun.
     """
 
     __slots__ = ()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dengine._api._sync import Database
@@ -17,8 +17,9 @@ from dengine._model.types import (
     public,
 )
 from dengine._recipes.blocking import run_blocking
-from dengine._recipes.interfaces import Batch, RangeIterator, Watch
+from dengine._recipes.interfaces import Batch, Watch
 from dengine._recipes.leases import Renewer
+from dengine._recipes.ranges import NoSet
 from dengine._system.readiness import is_readable, wait
 from dengine.client._auth import File
 from dengine.client._backend._sync import HttpBackend
@@ -155,34 +156,52 @@ class Client(HttpBackend, Database):
 copy_docstrings(Database, Client)
 
 
-class Items(RangeIterator[T]):
+class Stream(Iterator[T]):
+    """The rows of a response, which waits for them."""
+
+    def __init__(self, rows: Rows[T], timeout: float) -> None:
+        self.rows = rows
+        self.timeout = timeout
+        self.lock = threading.RLock()  # for reading from the connection
+
+    def __next__(self) -> T:
+        while True:
+            try:
+                return self.rows.take()
+            except IndexError:  # also if another thread has taken the last one
+                pass
+            if self.has_ended():
+                raise StopIteration
+
+    def has_ended(self) -> bool:
+        """Wait for the next row or the end."""
+        with self.lock:
+            while not self.rows.ready():
+                if (fd := self.rows.fileno()) >= 0 and not is_readable(fd, self.timeout):
+                    raise self.rows.fail(f"no response for {self.timeout:g} s")
+            return self.rows.is_exhausted()
+
+    def close(self) -> None:
+        self.rows.close()
+
+
+class Items(NoSet[T]):
     """A streamed range."""
+
+    _iterator: Stream[T]
 
     def __init__(self, send: Callable[[], Rows[T]], timeout: float) -> None:
         self._rows = send()
         self._send = send
-        self._timeout = timeout
-        self._lock = threading.RLock()  # for reading from the connection
-        self._begun = False
+        self._iterator = Stream(self._rows, timeout)
         self._members: set[T] | None = None  # the whole range, once `in` has read it
 
-    def __next__(self) -> T:
-        self._begun = True
-        while True:
-            try:
-                return self._rows.take()
-            except IndexError:  # also if another thread has taken the last one
-                pass
-            with self._lock:
-                while not self._rows.ready():
-                    self._wait()
-                if self._rows.is_exhausted():
-                    raise StopIteration
+    def _has_ended(self) -> bool:
+        return self._iterator.has_ended()
 
     def __bool__(self) -> bool:
-        with self._lock:
-            while not self._rows.has_items and not self._rows.ready():
-                self._wait()
+        if not self._rows.has_items:
+            self._has_ended()  # waits for the first row
         return self._rows.has_items
 
     def __contains__(self, item: object) -> bool:
@@ -196,19 +215,18 @@ class Items(RangeIterator[T]):
                 return False
         except (TypeError, ValueError):  # it cannot be a key or value
             return False
-        with self._lock:
+        whole = self._iterator
+        with whole.lock:
             if self._members is None:
-                whole = Items(self._send, self._timeout) if self._begun else self
-                whole._rows.put_back(items := list(whole))
+                if self._has_begun:
+                    whole = Stream(self._send(), whole.timeout)
+                whole.rows.put_back(items := list(whole))
                 self._members = set(items)
         return member in self._members
 
-    def _wait(self) -> None:
-        if (fd := self._rows.fileno()) >= 0 and not is_readable(fd, self._timeout):
-            raise self._rows.fail(f"no response for {self._timeout:g} s")
-
     def close(self) -> None:
         """End the iteration and release the connection."""
+        super().close()
         self._rows.close()
         self._members = set()
 

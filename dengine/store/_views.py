@@ -1,19 +1,19 @@
 """The views that `keys`, `values` and `items` of a Store return.
 
-Each is both an iterator and a view of one revision. `next()` and `for` consume it; `in`, `len()`
-and the set operators cover the whole range and consume nothing.
+Each is both an iterator and a view of one revision. `next()` and `for` consume it. `in` and
+`len()` cover the whole range and consume nothing, as do the set operators until iteration begins.
 """
 
 from __future__ import annotations
 
-from collections.abc import ItemsView, Iterable, Iterator, KeysView, ValuesView
+from collections.abc import ItemsView, Iterable, KeysView, ValuesView
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dengine._core.calls.store import as_bytes
 from dengine._core.store.scan import Part, Scan
 from dengine._local.ranges import Range
 from dengine._model.types import Bytes
-from dengine._recipes.interfaces import RangeIterator
+from dengine._recipes.ranges import SingleUse
 from dengine._recipes.sets import TextSet
 
 if TYPE_CHECKING:
@@ -54,10 +54,9 @@ class PinnedRange:
         return value if first_key == target else None
 
 
-class View(RangeIterator[T]):
+class View(SingleUse[T]):
     """The iterator and length that the three views share."""
 
-    __slots__ = ()
     _part: int  # what the scan yields
     _noun: str  # for the repr
     _range: PinnedRange | WholeRange | None  # None once it is closed
@@ -67,21 +66,24 @@ class View(RangeIterator[T]):
         self._range = of
         self._iterator = of.scan(self._part)
 
-    def __iter__(self) -> Iterator[T]:
-        return iter(self._iterator)
-
-    def __next__(self) -> T:
-        return next(self._iterator)
+    def _has_ended(self) -> bool:
+        return self._iterator.ended
 
     def __len__(self) -> int:
         if self._range is None:
             return 0
         return self._range.count(self._iterator)  # `list` asks for it too
 
-    def _members(self) -> Iterable[T]:
+    def _all_rows(self) -> Iterable[T]:
+        """Return the rows of the whole range, also those that iteration has already passed."""
         return () if self._range is None else self._range.scan(self._part)
 
+    def _members(self) -> Iterable[T]:
+        self._check_unread()
+        return self._all_rows()
+
     def close(self) -> None:
+        super().close()
         self._iterator.close()
         self._range = None
 
@@ -92,7 +94,6 @@ class View(RangeIterator[T]):
 class Keys(View[bytes], TextSet[Any], KeysView[Bytes]):
     """The keys of a range."""
 
-    __slots__ = ("_iterator", "_range")
     _part = int(Part.KEYS)
     _noun = "keys"
 
@@ -103,7 +104,6 @@ class Keys(View[bytes], TextSet[Any], KeysView[Bytes]):
 class Values(View[bytes], ValuesView[bytes]):
     """The values of a range, in key order."""
 
-    __slots__ = ("_iterator", "_range")
     _part = int(Part.VALUES)
     _noun = "values"
 
@@ -114,7 +114,6 @@ class Values(View[bytes], ValuesView[bytes]):
 class Items(View[tuple[bytes, bytes]], TextSet[Any], ItemsView[Bytes, bytes]):
     """The (key, value) pairs of a range."""
 
-    __slots__ = ("_iterator", "_range")
     _part = int(Part.PAIRS)
     _noun = "items"
 

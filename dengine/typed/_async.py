@@ -43,8 +43,8 @@ class AsyncTyped(AsyncTypedBase[T]):
     Keys are str and omit the prefix. Every read returns a new object, so write it back after
     changing it, or use `modify`. Writing a value of the wrong type raises ArgumentError, and
     reading one raises DecodeError. Ranges and watches skip the keys of locks. A blocking view is
-    also a MutableMapping. With a Store, its ranges have `len`, and its keys and items have set
-    operators, until iteration begins. Both load the range.
+    also a MutableMapping. Until iteration begins, its keys and items have set operators, and with a
+    Store its ranges have `len`. Both load the range.
     """
 
     @overload

@@ -28,7 +28,8 @@ from dengine._model.names import WAITERS
 from dengine._model.types import PAGE_ITEMS, Event, Sealed, public
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.interfaces import AsyncRangeIterator, RangeIterator
-from dengine._recipes.sets import DictSet, SetView, members
+from dengine._recipes.ranges import USED_UP, Listed, NoSet
+from dengine._recipes.sets import DictSet, SetView
 from dengine._recipes.transact import NotIterable
 from dengine._values.codecs import CodecName, checked_codec
 
@@ -186,11 +187,13 @@ class TypedBase(View[T], MutableMapping[str, T]):
         return kind(self._item, source, read, limit, is_lock_row)
 
 
-class Converted(RangeIterator[T], Generic[Row, T]):
+class Converted(NoSet[T], Generic[Row, T]):
     """A range of keys or pairs, converted and without the rows that `skip` accepts.
 
     That of a shared store can be pickled, so the names of its fields must not change.
     """
+
+    _whole: list[Row] | None = None  # all rows, once `in` or a set operator has read them
 
     def __init__(
         self,
@@ -204,29 +207,18 @@ class Converted(RangeIterator[T], Generic[Row, T]):
         self._arguments = read, limit, skip  # to read the range again
 
         # The store's limit also counts locks, so `fill_up` reads more until there are enough rows.
-        short = short_limit(limit)
-        self._source = source  # what `read` has returned for that limit
-        rows: Iterable[Row] = self._source
-        if short is not None:
+        self._source = source  # what `read` has returned for `short_limit`
+        rows: Any = source
+        if (short := short_limit(limit)) is not None:
             rows = run_blocking(fill_up(rows, read, short))
-
-        # The rows of a Store can be read again.
-        self._snapshot: Iterable[Row] | None = rows if isinstance(source, SetView) else None
+        self._snapshot = rows  # can be read again, if it comes from a Store
         self._rest = self._select(rows)
 
         # Rows that are taken from `_rest` in advance: the first for `bool`, and all for `in`.
         self._ahead = list(islice(self._rest, 1))
         self._is_empty = not self._ahead
-        self._unread = iter(self._ahead)
-
-        # Iteration takes those rows and then the rest. `chain` drops an iterator that one thread
-        # has exhausted, although another may still be running it. So `compress`, which drops no row
-        # as its selectors are all true, holds a reference to `_rest`.
-        self._parts = [self._unread, self._rest]
-        in_order = chain.from_iterable(self._parts)
-        selectors = repeat(self._rest)
-        self._iterator = map(convert, compress(in_order, selectors))
-        self._whole: list[Row] | None = None  # all rows, once `in` has read them
+        self._parts = iter([self._ahead, self._rest, ()])
+        self._iterator = map(convert, joined(self._parts, self._rest))
 
     def _select(self, rows: Iterable[Row]) -> Iterator[Row]:
         """Leave out the keys of locks, and apply the limit."""
@@ -237,52 +229,49 @@ class Converted(RangeIterator[T], Generic[Row, T]):
         # Like `islice`, but it never drops its source, which another thread may be running.
         return compress(selected, repeat(True, min(limit, sys.maxsize)))
 
-    def __iter__(self) -> Iterator[T]:
-        return self._iterator
+    def _has_ended(self) -> bool:
+        return not length_hint(self._parts)
 
-    def __next__(self) -> T:
-        return next(self._iterator)
+    def __iter__(self) -> Iterator[T]:
+        if not (self._may_have_ended and self):
+            return super().__iter__()
+        # If `zip` has stopped at the last row, only the next one shows that none is left.
+        first = map(next_of_used, [super().__iter__()])
+        return joined([first, self._iterator], first)
 
     def __contains__(self, item: object) -> bool:
-        return any(self._convert(row) == item for row in self._all_rows())
+        return item in map(self._convert, self._all_rows())
+
+    def _rescan(self) -> Iterator[Row]:
+        rows = self._snapshot
+        return self._select(rows._all_rows() if rows is self._source else rows)
 
     def _all_rows(self) -> list[Row]:
         """Return the rows of the whole range, also those that iteration has already passed."""
         if self._whole is None:
-            is_at_first_row = length_hint(self._unread) == 1  # the one that `__init__` read ahead
-            if self._snapshot is not None:
-                # A scan of its own takes no row from a thread that iterates meanwhile.
-                self._whole = list(self._select(members(self._snapshot)))
-                # Unless iteration has reached `_rest`, it need not read these rows again.
-                self._parts[-1] = islice(self._whole, 1, None)
-            elif is_at_first_row or self._is_empty:
-                self._whole = self._read_ahead()
-            else:
+            if isinstance(self._source, SetView):
+                self._whole = list(self._rescan())
+            elif self._has_begun and self:
                 read, limit, _ = self._arguments
                 source = read(limit=short_limit(limit))
-                from_start = Converted(self._convert, source, *self._arguments)
-                self._whole = from_start._read_ahead()
+                self._whole = Converted(self._convert, source, *self._arguments)._all_rows()
+            else:
+                self._ahead += self._rest
+                self._whole = self._ahead
         return self._whole
-
-    def _read_ahead(self) -> list[Row]:
-        """Read the remaining rows without consuming them."""
-        self._ahead += self._rest
-        return self._ahead
 
     def __bool__(self) -> bool:
         return not self._is_empty
 
     def close(self) -> None:
+        super().close()
         self._source.close()
-        self._snapshot = ()
+        self._snapshot, self._whole = (), []
         self._ahead.clear()
-        if self._whole is not None:
-            self._whole.clear()
-        self._whole = []
         deque(self._rest, 0)  # discards the rows of `fill_up`
 
 
-class ConvertedKeys(Converted[bytes, str]):
+class ConvertedKeys(DictSet, Converted[bytes, str]):
     """The keys of a range. Those of a Store need no scan for `in`."""
 
     def __init__(
@@ -297,19 +286,17 @@ class ConvertedKeys(Converted[bytes, str]):
             return False
         return key in (self._source if self._can_look_up else self._all_rows())
 
-    def __eq__(self, other: object) -> bool:
-        if not isinstance(other, (Set, ConvertedKeys)):
-            return NotImplemented
-        return other == set(map(self._convert, self._all_rows()))
+    def _members(self) -> KeysView[str]:
+        self._check_unread()
+        return dict.fromkeys(map(self._convert, self._all_rows())).keys()
 
 
-class ConvertedItems(Converted[Pair, tuple[str, T]]):
-    """The pairs of a range, which compare as those of a dict."""
+class ConvertedItems(DictSet, Converted[Pair, tuple[str, T]]):
+    """The pairs of a range."""
 
-    def __eq__(self, other: object) -> bool:
-        if not isinstance(other, (Set, ConvertedItems)):
-            return NotImplemented
-        return other == dict(map(self._convert, self._all_rows())).items()
+    def _members(self) -> ItemsView[str, T]:
+        self._check_unread()
+        return dict(map(self._convert, self._all_rows())).items()
 
 
 @MappingView.register  # of all that has `len`, polars.Series accepts only these and sequences
@@ -323,36 +310,30 @@ class SizedRange(Converted[Row, T]):
     _count: int | None = None
 
     def __len__(self) -> int:
-        if self._whole is not None or self._snapshot is None:
-            return len(self._all_rows())
-        if self._count is None:
-            self._count = sum(1 for _ in self._select(members(self._snapshot)))
+        if self._count is None or self._is_closed:
+            self._count = sum(1 for _ in self._rescan())
         return self._count
 
     def __iter__(self) -> Iterator[T]:
-        kind = type(self)  # another thread may have changed it
-        self.__class__ = UNSIZED.get(kind, kind)
-        return self._iterator
+        self.__class__ = UNSIZED.get(type(self), type(self))  # another thread may have changed it
+        return iter(self)
 
     def __next__(self) -> T:
-        return next(iter(self))
+        self.__class__ = UNSIZED.get(type(self), type(self))
+        return next(self)
 
     def __reversed__(self) -> Iterator[T]:  # Django's templates expect it of all that has `len`
         return reversed(list(self))
 
 
-class SizedKeys(SizedRange[bytes, str], ConvertedKeys, DictSet):
+@Set.register
+class SizedKeys(ConvertedKeys, SizedRange[bytes, str]):
     """The keys of a range of a Store."""
 
-    def _members(self) -> KeysView[str]:
-        return dict.fromkeys(map(self._convert, self._all_rows())).keys()
 
-
-class SizedItems(SizedRange[Pair, tuple[str, T]], ConvertedItems[T], DictSet):
+@Set.register
+class SizedItems(ConvertedItems[T], SizedRange[Pair, tuple[str, T]]):
     """The pairs of a range of a Store."""
-
-    def _members(self) -> ItemsView[str, T]:
-        return dict(map(self._convert, self._all_rows())).items()
 
 
 UNSIZED: dict[type, type] = {
@@ -360,6 +341,20 @@ UNSIZED: dict[type, type] = {
     SizedKeys: ConvertedKeys,
     SizedItems: ConvertedItems,
 }
+
+
+def joined(parts: Iterable[Iterable[R]], held: object) -> Iterator[R]:
+    """Chain iterators, and keep `held` alive through a `compress` that drops no row.
+
+    `chain` drops an iterator that one thread has exhausted, although another may be running it.
+    """
+    return compress(chain.from_iterable(parts), repeat(held))
+
+
+def next_of_used(rows: Iterator[R]) -> R:
+    for row in rows:
+        return row
+    raise RuntimeError(USED_UP)
 
 
 class AsyncTypedBase(View[T]):
@@ -483,7 +478,7 @@ class TransactionBase(TransactionView[T]):
         self, prefix: str = "", start: str = "", *, end: str | None = None, limit: int | None = None
     ) -> Iterator[tuple[str, T]]:
         """Return the (key, value) pairs of a range in key order. See `Transaction.items`."""
-        return map(self._view._item, run_blocking(self._rows(prefix, start, end, limit)))
+        return Listed(run_blocking(self._rows(prefix, start, end, limit)), self._view._item)
 
     def __getitem__(self, key: str) -> T:
         if key not in self:

@@ -162,7 +162,6 @@ def test_set_operators_agree_with_in(db):
     db.update(a="1", b="2", old="3")
     with db.mirror() as mirror:
         for view in (db.keys(), mirror.keys()):
-            list(view)
             files = {"a", b"b", "new"}
             assert (files - view, view - files, view & files) == ({"new"}, {b"old"}, {"a", b"b"})
             assert (view | files, view ^ files) == ({b"a", b"b", b"old", "new"}, {b"old", "new"})

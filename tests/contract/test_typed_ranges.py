@@ -63,12 +63,12 @@ def test_len_leaves_out_locks_and_keeps_its_revision(db, part, limit):
     assert expected[0] in begun
     assert len(closed) == len(expected)
     closed.close()
-    assert (len(closed), list(closed)) == (0, [])
+    assert len(closed) == 0
 
 
 @on_stores
 @each_part
-@pytest.mark.parametrize("taken", [0, 1, 3, 4])
+@pytest.mark.parametrize("taken", [0, 1, 3])
 def test_callers_that_look_for_len_get_the_remaining_rows(db, part, taken):
     def rest():
         found = getattr(view, part)()
@@ -146,7 +146,7 @@ def test_threads_may_search_while_others_iterate(db, request):
     request.addfinalizer(partial(sys.setswitchinterval, sys.getswitchinterval()))
     sys.setswitchinterval(1e-5)
     with ThreadPoolExecutor(4) as pool:
-        parts = pool.map(list, [items, items, items])
+        parts = pool.map(list, [iter(items)] * 3)
         assert ("2999", 2999) in items
         assert sorted(each for part in parts for each in part) == list(MANY.items())
 

@@ -61,7 +61,6 @@ def test_views_are_also_iterators(filled: Store) -> None:
         assert "later" not in view  # does not advance the iterator
         assert len(view) == 3
         assert list(view) == expected[2:]
-        assert list(view) == []
         with pytest.raises(StopIteration):
             next(view)
         del filled["later"]

@@ -176,6 +176,10 @@ cdef class Buffered:
                 raise StopIteration
         return self.popleft()
 
+    @property
+    def ended(self):
+        return not self.buffer and self.refill is bool
+
     def close(self):
         self.buffer.clear()
         self.refill = bool

@@ -12,6 +12,7 @@ from dengine._model.arguments import as_bytes, check_range
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.outcomes import Operations
 from dengine._model.types import Bytes, public
+from dengine._recipes.ranges import Listed
 from dengine._recipes.transact import (
     NO_DEFAULT,
     Bounds,
@@ -97,7 +98,7 @@ class Transaction(TransactionBase):
                 bounds = self._record.add_range(bounds, found, count)
             except RevisionGoneError as error:
                 self._record.fail_read(error)
-        return iter(self._record.items(bounds, limit))
+        return Listed(self._record.items(bounds, limit))
 
 
 def run(
