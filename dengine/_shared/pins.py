@@ -123,9 +123,9 @@ class RemotePin(BaseRemotePin):
         )
         return found
 
-    def count(self, of: Range) -> int:
+    def count(self, of: Range, call: str = "count") -> int:
         return self._calls._call(
-            "count", self.id, self.revision, of, convert=int, timeout=self._timeout
+            call, self.id, self.revision, of, convert=int, timeout=self._timeout
         )
 
     def read_page(self, of: Range, part: int, limit: int, max_bytes: int) -> RowPage[Any]:
@@ -170,9 +170,9 @@ class AsyncRemotePin(BaseRemotePin):
     def entry(self, key: bytes) -> Awaitable[Read | None]:
         return self._calls._call("pinned_entry", self.id, self.revision, key, timeout=self._timeout)
 
-    def count(self, of: Range) -> Awaitable[int]:
+    def count(self, of: Range, call: str = "count") -> Awaitable[int]:
         return self._calls._call(
-            "count", self.id, self.revision, of, convert=int, timeout=self._timeout
+            call, self.id, self.revision, of, convert=int, timeout=self._timeout
         )
 
     async def read_page(self, of: Range, part: int, limit: int, max_bytes: int) -> RowPage[Any]:
@@ -247,6 +247,10 @@ class RemoteScan(BaseRemoteScan[RemotePin], Iterator[Any]):
         assert self._pin is not None
         return self._pin.count(self.range)
 
+    def count_without_locks(self) -> int:
+        assert self._pin is not None
+        return self._pin.count(self.range, "count_without_locks")
+
     def __iter__(self) -> Iterator[Any]:
         return Buffered(self.buffer, self._refill)
 
@@ -280,6 +284,10 @@ class AsyncRemoteScan(BaseRemoteScan[AsyncRemotePin]):
     def count(self) -> Awaitable[int]:
         assert self._pin is not None
         return self._pin.count(self.range)
+
+    def count_without_locks(self) -> Awaitable[int]:
+        assert self._pin is not None
+        return self._pin.count(self.range, "count_without_locks")
 
 
 class WholeRange:

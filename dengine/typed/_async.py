@@ -9,9 +9,10 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
-from dengine._model.arguments import MAX_KEYS, Duration, Fence, LeaseOrId, pairs_of
+from dengine._model.arguments import MAX_KEYS, Duration, Fence, LeaseOrId, check_range, pairs_of
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import public
+from dengine._recipes.backend._async import AsyncBackend
 from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch
 from dengine._recipes.many import Progress
 from dengine._recipes.transact._async import AsyncTransaction
@@ -209,8 +210,15 @@ class AsyncTyped(AsyncTypedBase[T]):
         return self._convert_pairs(lambda item: self._item(item)[1], read, limit)
 
     async def count(self, prefix: str = "", start: str = "", *, end: str | None = None) -> int:
-        """Return the number of keys in a range, including any keys of locks."""
-        return await self._store.count(**self._range(prefix, start, end))
+        """Return the number of keys in a range, without the keys of locks."""
+        if isinstance(self._store, AsyncBackend):  # a wrapper has only the public methods
+            of = check_range(**self._range(prefix, start, end), limit=None, reverse=False)
+            with suppress(RequestError):  # from a node of 0.9
+                return await self._store._count_without_locks(of)
+        count = 0
+        async for _ in self.keys(prefix, start, end=end):
+            count += 1
+        return count
 
     def watch(
         self,

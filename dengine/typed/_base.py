@@ -169,6 +169,9 @@ class TypedBase(View[T], MutableMapping[str, T]):
     def __len__(self) -> int:
         return self.count()
 
+    def __bool__(self) -> bool:
+        return bool(self.keys(limit=1))  # type: ignore[call-arg]
+
     def _convert_keys(self, read: Reader[bytes], limit: int | None) -> RangeIterator[str]:
         source = read(limit=short_limit(limit))
         kind = SizedKeys if isinstance(source, SetView) else ConvertedKeys

@@ -13,6 +13,7 @@ import pytest
 from jinja2 import Template
 
 from dengine import errors
+from dengine.client._commands import ranges
 from dengine.typed import _base
 from tests.contract.blocking import Blocking, run, unwrapped
 
@@ -161,3 +162,35 @@ def test_range_is_pickled_before_and_after_len(db):
     next(keys)
     copy = pickle.loads(pickle.dumps(keys))
     assert ("a" in copy, list(copy)) == (True, ["b", "c"])
+
+
+def test_count_agrees_with_iteration(db):
+    view = db.typed("n/")
+    view = Blocking(view, db._loop) if isinstance(db, Blocking) else view
+    view.update(FEW)
+    alike = ["b/lock@0123456789abcdef", "b/lock@0123456789abcdeg", "b/lock@0123456789abcdef0"]
+    view.update(dict.fromkeys(alike, 0))
+    with db.lock("n/a"), db.lock("n/z"):
+        for of in ({}, {"prefix": "a"}, {"prefix": "b"}, {"prefix": "z"}, {"start": "b"}):
+            assert view.count(**of) == len(list(view.keys(**of)))
+        assert (view.count(), view.count(end="b"), db.count("n/")) == (5, 1, 8)
+        if not isinstance(db, Blocking):
+            assert (len(view), bool(view), bool(db.typed("n/z"))) == (5, True, False)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("db", ["Store"], indirect=True)
+def test_count_of_a_large_view(db):
+    view = view_of(db, dict.fromkeys(map(str, range(20_000)), 0))
+    with db.lock("n/0"), db.lock("n/9999"):
+        assert len(view) == 20_000
+
+
+@pytest.mark.parametrize("db", ["Client-plain", "AsyncClient-plain"], indirect=True)
+def test_count_reads_the_keys_if_the_node_cannot_skip_locks(db, monkeypatch):
+    count = ranges.count
+    monkeypatch.setattr(ranges, "count", lambda of, _: count(of, "&unknown=1"))
+    view = Blocking(db.typed("n/"), db._loop) if isinstance(db, Blocking) else db.typed("n/")
+    view.update(FEW)
+    with db.lock("n/a"):
+        assert view.count() == len(FEW)

@@ -1,10 +1,12 @@
 """Range scans over a pinned tree. See scan.pxd."""
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.stdint cimport SIZE_MAX
-from libc.string cimport memcpy
+from libc.stdint cimport SIZE_MAX, uint32_t
+from libc.string cimport memcmp, memcpy
 
 from dengine._core.base.sizes cimport SMALL
+from dengine._core.store.leases cimport (LOCK_ID_DIGITS, LOCK_SEPARATOR, LOCK_SEPARATOR_BYTES,
+                                         LOCK_SUFFIX_BYTES)
 from dengine._core.store.tree cimport (tree_drop, tree_hold, tree_next, tree_previous, tree_seek,
                                        tree_seek_below)
 
@@ -15,6 +17,7 @@ cdef enum:
     AHEAD = 6                           # items between a prefetch and its use
     PREFETCH_BYTES = 320                # of an item with its value; the CPU continues from there
     COUNT_UNDER_GIL = 1 << 17           # items counted before releasing the GIL: about 0.1 ms
+    KEYS_UNDER_GIL = 1 << 13            # the same, if each key is read
     ITEM_BYTES = 64                     # about what the metadata of an item takes in a response
 
 
@@ -126,6 +129,24 @@ cdef class Scan:
                 tree_drop(root)
         return taken + min(n, remaining)
 
+    def count_without_locks(self) -> int:
+        """Count the remaining keys that are not named like those of locks, ignoring the limit.
+
+        Unlike `count`, this reads each key. Releases the GIL for a large range.
+        """
+        cdef Cursor at = self.at
+        cdef const Item *item = self.next_item
+        cdef const Item *stop = self.stop
+        cdef Node *root = self.root
+        cdef bint reverse = self.reverse
+        cdef size_t n = count_others(&at, &item, stop, reverse, KEYS_UNDER_GIL)
+        if item != stop:
+            tree_hold(root)                     # another thread may close this scan
+            with nogil:
+                n += count_others(&at, &item, stop, reverse, SIZE_MAX)
+                tree_drop(root)
+        return n
+
     def size(self) -> int:
         """Return the bytes of the remaining items and their metadata, up to about SMALL."""
         cdef Cursor at = self.at
@@ -211,3 +232,32 @@ cdef size_t count_items(Cursor *at, const Item **item, const Item *stop, bint re
         at.slot[at.depth - 1] = slot - by
         item[0] = tree_previous(at) if reverse else tree_next(at)
     return n
+
+
+cdef size_t count_others(Cursor *at, const Item **item, const Item *stop, bint reverse,
+                         size_t steps) noexcept nogil:
+    """Pass up to `steps` items before `stop`, and count those that are not named like a lock."""
+    cdef size_t n = 0
+    cdef const Node *leaf = NULL
+    cdef int slot
+    while item[0] != stop and steps:
+        if leaf != at.node[at.depth - 1]:
+            leaf = at.node[at.depth - 1]
+            for slot in range(leaf.count):
+                prefetch_all(leaf.item[slot], sizeof(Item))
+        n += not is_named_like_lock(item[0])
+        steps -= 1
+        item[0] = tree_previous(at) if reverse else tree_next(at)
+    return n
+
+
+cdef inline bint is_named_like_lock(const Item *item) noexcept nogil:
+    """The same as `is_lock` in dengine/typed/_base.py, which cannot see the lease."""
+    cdef uint32_t i
+    if item.key_size < <uint32_t>LOCK_SUFFIX_BYTES or memcmp(
+            item.data + item.key_size - LOCK_SUFFIX_BYTES, LOCK_SEPARATOR, LOCK_SEPARATOR_BYTES):
+        return False
+    for i in range(item.key_size - LOCK_ID_DIGITS, item.key_size):
+        if not (c'0' <= item.data[i] <= c'9' or c'a' <= item.data[i] <= c'f'):
+            return False
+    return True

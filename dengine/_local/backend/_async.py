@@ -10,7 +10,9 @@ from typing import TYPE_CHECKING
 
 from dengine._core.calls import writes
 from dengine._core.calls.store import as_bytes
+from dengine._local.ranges import Range
 from dengine._local.read_view import AsyncPinReader
+from dengine._model.arguments import RangeArguments
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS, Bytes, Consistency, Item
 from dengine._recipes.async_takes import EVENT_WAIT_S, take
 from dengine._recipes.backend import Writes
@@ -50,6 +52,10 @@ class AsyncCoreBackend(AsyncBackend):
             return self._commit(writes.clear(prefix, start, end, count), timeout)
 
         return self._run(delete_in_chunks(delete, limit))
+
+    async def _count_without_locks(self, of: RangeArguments) -> int:
+        scan = Range(*of).scan(await self._pin())
+        return await resolve(scan.count_without_locks())
 
     def _take(self, key: bytes) -> Awaitable[bytes | None]:
         def watch(revision: int) -> AsyncWatch:

@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING
 
 from dengine._core.calls import writes
 from dengine._core.calls.store import as_bytes
+from dengine._local.ranges import Range
 from dengine._local.read_view import PinReader
+from dengine._model.arguments import RangeArguments
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS, Bytes, Consistency, Item
 from dengine._recipes.backend import Writes
 from dengine._recipes.backend._sync import Backend
@@ -46,6 +48,10 @@ class CoreBackend(Backend):
             return self._commit(writes.clear(prefix, start, end, count), timeout)
 
         return self._run(delete_in_chunks(delete, limit))
+
+    def _count_without_locks(self, of: RangeArguments) -> int:
+        scan = Range(*of).scan(self._pin())
+        return scan.count_without_locks()
 
     def _take(self, key: bytes) -> bytes | None:
         def watch(revision: int) -> Watch:

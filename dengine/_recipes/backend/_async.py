@@ -80,6 +80,10 @@ class AsyncBackend(ABC):
         self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
     ) -> Awaitable[int]: ...
     @abstractmethod
+    def _count_without_locks(self, of: RangeArguments) -> Awaitable[int]:
+        """Count the keys that a typed view shows. A node of 0.9 raises RequestError."""
+
+    @abstractmethod
     def _scan(
         self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
     ) -> Awaitable[Page]: ...

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 import msgspec
@@ -38,7 +39,7 @@ LINES = "application/x-ndjson"
 PIECE = 64 << 10  # bytes of lines generated at once
 PIN_S = 60.0  # between checks whether a stream holds memory that writes need
 THREADED_COUNT = 1_000_000  # keys; in a larger store, counting runs in a thread
-FLAGS = ("reverse", "keys", "count", "export")
+FLAGS = ("reverse", "keys", "count", "skip_locks", "export")
 PARAMETERS = ("prefix", "start", "end", "limit", *FLAGS, "consistency")
 KEYS, PAIRS = Part.KEYS, Part.PAIRS  # looking up a member of an enum is slow
 POLICIES = {name.encode(): cast("Consistency", name) for name in CONSISTENCIES}
@@ -52,6 +53,7 @@ class RangeQuery(msgspec.Struct, frozen=True):
     reverse: bool
     keys: bool  # omit the values
     count: bool
+    skip_locks: bool  # in the count
     export: bool
     lines: bool
     consistency: Consistency | None  # None for the node's default
@@ -84,7 +86,7 @@ class Ranges:
             scan = scan_of(pin)
         headers = {"Vary": "Accept", "Dengine-Revision": str(pin.revision)}
         if query.count:
-            body = await count_response(Range(prefix, start, end, query.limit), pin)
+            body = await count_response(query, pin)
             return Response(body, headers=headers)
         if not query.lines:
             body = listing.page(scan, MAX_PAGE_ITEMS, PAGE_BYTES, pin.revision)
@@ -160,12 +162,11 @@ def summary(scan: Scan[object], revision: int) -> bytes:
     return msgspec.json.encode({"revision": revision, **text_of("next", scan.bound())})
 
 
-async def count_response(key_range: Range, pin: Pin) -> bytes:
-    number = (
-        await asyncio.to_thread(key_range.count, pin)
-        if len(pin) > THREADED_COUNT
-        else key_range.count(pin)
-    )
+async def count_response(query: RangeQuery, pin: Pin) -> bytes:
+    of = Range(query.prefix, query.start, query.end, query.limit)
+    count = of.scan(pin).count_without_locks if query.skip_locks else partial(of.count, pin)
+    is_large = len(pin) > (THREADED_COUNT // 10 if query.skip_locks else THREADED_COUNT)
+    number = await asyncio.to_thread(count) if is_large else count()
     if number > incidents.COSTLY_KEYS:
         incidents.note_costly(number, "keys counted")
     return msgspec.json.encode({"count": number, "revision": pin.revision})
@@ -206,6 +207,9 @@ def parse_query(request: Request) -> RangeQuery:
         raise RequestError(f"export=1 needs Accept: {LINES}, and neither keys=1 nor count=1")
     if keys and count:
         raise RequestError("keys=1 and count=1 cannot be combined")
+    skip_locks = "skip_locks" in fields and flag("skip_locks", fields)
+    if skip_locks and (not count or "limit" in fields):
+        raise RequestError("skip_locks=1 needs count=1, and no limit")
     limit = number("limit", fields, MAX_PAGE_ITEMS if not (lines or count) else 10**18)
     if lines and not export and (limit or 0) <= MAX_PAGE_ITEMS:  # a page would do as well
         lines = prefers(accept.encode("latin-1"), LINES.encode())
@@ -213,8 +217,9 @@ def parse_query(request: Request) -> RangeQuery:
         limit = PAGE_ITEMS
     prefix, start, end = fields.get("prefix", b""), fields.get("start", b""), fields.get("end", b"")
     check(prefix, start, end)
+    policy = consistency(fields)
     return RangeQuery(
-        prefix, start, end, limit, reverse, keys, count, export, lines, consistency(fields)
+        prefix, start, end, limit, reverse, keys, count, skip_locks, export, lines, policy
     )
 
 

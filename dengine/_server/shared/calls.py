@@ -186,6 +186,13 @@ class Calls:
         size = partial(range_size, of=of, part=Part.KEYS, limit=MAX_PAGE_ITEMS)
         return self.read_pin(call, id, revision, Range(*of).count, size)
 
+    def do_count_without_locks(self, call: Call, id: int, revision: int, of: list[Any]) -> object:
+        def read(pin: Pin) -> int:
+            return Range(*of).scan(pin).count_without_locks()
+
+        size = partial(range_size, of=of, part=Part.KEYS, limit=MAX_PAGE_ITEMS)
+        return self.read_pin(call, id, revision, read, size)
+
     def do_page(
         self,
         call: Call,

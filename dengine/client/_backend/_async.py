@@ -151,6 +151,9 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
     ) -> Awaitable[int]:
         return self._request(ranges.count(ranges.bounds_of(of, consistency)), timeout)
 
+    def _count_without_locks(self, of: RangeArguments) -> Awaitable[int]:
+        return self._request(ranges.count(ranges.bounds_of(of, None), "&skip_locks=1"), None)
+
     def _scan(
         self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
     ) -> Awaitable[Page]:

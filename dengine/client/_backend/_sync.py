@@ -148,6 +148,9 @@ class HttpBackend(BaseClient, Database):
     ) -> int:
         return self._request(ranges.count(ranges.bounds_of(of, consistency)), timeout)
 
+    def _count_without_locks(self, of: RangeArguments) -> int:
+        return self._request(ranges.count(ranges.bounds_of(of, None), "&skip_locks=1"), None)
+
     def _scan(
         self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
     ) -> Page:

@@ -92,10 +92,10 @@ def page(selected: Bounds) -> Request[Page]:
     return Request("GET", selected.path(), headers, b"", _page, is_eventual=selected.is_eventual)
 
 
-def count(selected: Bounds) -> Request[int]:
+def count(selected: Bounds, more: str = "") -> Request[int]:
     return Request(
         "GET",
-        selected.path("&count=1"),
+        selected.path(f"&count=1{more}"),
         "Accept: application/json\r\n",
         b"",
         lambda response: int(json.loads(response.body)["count"]),
