@@ -4,6 +4,9 @@ The hash covers the function's code, defaults and captured values, which may be 
 object that has an identity but no value, such as a connection, is refused as an argument. A closure
 that has captured one gets keys that no other process uses. In a notebook, the globals that a
 function reads count too, and a class counts with its body.
+
+A hit cannot afford to look for changes inside captured values, so `begin` and `finish` do that
+around each run of the function.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from datetime import date, datetime, time, timedelta, tzinfo
 from decimal import Decimal
 from enum import Enum
 from functools import cached_property, lru_cache, partial
-from inspect import signature, unwrap
+from inspect import CO_VARKEYWORDS, signature, unwrap
 from pickle import PickleBuffer
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
@@ -52,6 +55,18 @@ _names: set[str] = set()  # of the functions that were memoized so far
 _identities: dict[int, str] = {}
 
 
+class Origin(NamedTuple):
+    """What a function had captured when its prefix was derived."""
+
+    prefix: str = ""
+    state: str = ""  # see `Keys._state`
+    salt: str = ""  # for a prefix that only one process uses
+
+
+class ByName(dict[str, object]):
+    """Names and values in an order that does not count."""
+
+
 class Keys:
     """Derives the keys of one function."""
 
@@ -66,18 +81,21 @@ class Keys:
         # A notebook's function may also run in a worker of joblib, which has a file.
         main_file = getattr(sys.modules.get("__main__"), "__file__", "<stdin>")
         self.in_notebook = self.name.startswith(NOTEBOOK) or main_file == "<stdin>"
-        self.bodies: dict[type, tuple[str, list[Variable]]] = {}  # of the classes of arguments
+        # The hashes of the classes of arguments, with their variables and their `_state`.
+        self.bodies: dict[type, tuple[str, list[Variable], str]] = {}
         # The name of a module's function stands for the objects in its decorators.
         self.is_unique = "<locals>" not in self.name and self.name not in _names
         _names.add(self.name)
         # The prefix of its keys and the variables behind it, which a thread must replace together.
-        self.known: tuple[str, list[Variable]] = "", []
+        self.known: tuple[str, list[Variable], Origin] = "", [], Origin()
+        self.sees_order = True  # of its keywords
+        self.has_run = False  # since its captured values were last found unchanged
 
     def __getstate__(self) -> dict[str, object]:
-        return vars(self) | {"known": ("", []), "bodies": {}}
+        return vars(self) | {"known": ("", [], Origin()), "bodies": {}}
 
     def key(self, args: tuple[Any, ...], named: dict[str, object]) -> str:
-        prefix, variables = known = self.known
+        prefix, variables, _ = known = self.known
         if variables:
             for read, value in variables:
                 if read() is not value:
@@ -87,6 +105,8 @@ class Keys:
             if named:
                 values = (*args, *named.values())
                 if UNBUFFERED.issuperset(map(type, values)) or are_short(values):
+                    if self.sees_order and len(named) > 1:
+                        return f"{prefix}{args!r}{named!r}"
                     return f"{prefix}{args!r}{sorted(named.items())!r}"
             elif len(args) == 1 and (  # a quicker form of the next case
                 (kind := type(args[0])) in UNBUFFERED
@@ -96,15 +116,70 @@ class Keys:
             elif UNBUFFERED.issuperset(map(type, args)) or are_short(args):
                 return f"{prefix}{args!r}"
             describer = Describer(self._identity, None, self.in_notebook, self._body)
-            return prefix + describer.describe((args, named))
+            return prefix + describer.describe((args, named if self.sees_order else ByName(named)))
         except (TypeError, ValueError, RecursionError) as error:
             pass_interrupt(error)
             raise ArgumentError(
                 f"cannot derive a cache key from the arguments: {error}; pass key= to memoize"
             ) from None
 
+    def begin(self) -> bool:
+        """Return whether the function, which is about to run, still has the values of its keys."""
+        prefix, _, origin = self.known
+        if prefix == origin.prefix and not self.has_run and self._has_changed(origin):
+            self.known = prefix, [(object, None)], origin  # never equal, so `key` examines it again
+            self.bodies.clear()
+            return False
+        self.has_run = True
+        return True
+
+    def finish(self, key: str) -> str | None:
+        """Return the key for the result of a run, or None if a captured variable was assigned.
+
+        A value that has changed during a run is usually the function's own, such as a list of its
+        calls, but another thread may have changed it. From then on, the keys are not shared.
+        """
+        prefix, variables, origin = self.known
+        if have_changed(variables) or not key.startswith((prefix, origin.prefix)):
+            return None
+        if prefix != origin.prefix or self._has_changed(origin):
+            warn_changed(self.name)
+            prefix = f"{self.name}#{digest(f'{origin.salt}{os.getpid()}')[:16]}"
+            self.known = prefix, variables, origin
+        self.has_run = False
+        return prefix + key[len(prefix) :]
+
+    def current(self, key: str) -> str:
+        """Return the key that has replaced this one, if another call has ended their sharing."""
+        prefix, _, origin = self.known
+        return prefix + key[len(prefix) :] if key.startswith(origin.prefix) else key
+
+    def _has_changed(self, origin: Origin) -> bool:
+        return self._function_state() != origin.state or any(
+            self._state(kind) != state and not have_changed(variables)  # or `_body` will notice
+            for kind, (_, variables, state) in self.bodies.copy().items()
+        )
+
+    def _state(self, value: object) -> str:
+        """Hash a value, without the identities of objects and the counters of functions."""
+        describer = Describer(type_name, self.store, self.in_notebook)
+        describer.skips_assigned = True
+        return digest(describer.captured(value))
+
+    def _function_state(self) -> str:
+        holders = "__closure__", "__defaults__", "__kwdefaults__"
+        if not (self.in_notebook or any(getattr(self.function, each, True) for each in holders)):
+            return ""
+        defaults = self.is_unique and describe_defaults(
+            unwrap(self.function), self.store, self.in_notebook, skips_assigned=True
+        )
+        return f"{self._state(self.function)}{defaults or ''}"
+
     def _examine(self, outdated: object) -> str:
-        """Hash the function, on its first call and after a captured variable was assigned."""
+        """Hash the function, on its first call and after what it has captured has changed."""
+        code = getattr(self.function, "__code__", None)
+        self.sees_order = code is None or bool(code.co_flags & CO_VARKEYWORDS)
+        state = self._function_state()  # first, so that a change in between is noticed
         defaults = None
         if self.is_unique:
             defaults = describe_defaults(unwrap(self.function), self.store, self.in_notebook)
@@ -112,36 +187,41 @@ class Keys:
         describer = Describer(self._stand_in, self.store, self.in_notebook)
         prefix = f"{self.name}#{digest(describer.captured(self.function) + (defaults or ''))[:16]}"
         variables = describer.unassigned_variables()
-        known_prefix, known_variables = known = self.known
+        known_prefix, known_variables, _ = known = self.known
         if known is outdated or have_changed(known_variables):
-            self.known = prefix, variables
+            self.known = prefix, variables, Origin(prefix, state, os.urandom(16).hex())
             return prefix
         return known_prefix  # of a thread that saw the function before its first run
 
     def _body(self, kind: type) -> str:
         """Hash the body of an argument's class, again only if a variable that it reads changes."""
-        text, variables = self.bodies.get(kind, ("", []))
+        text, variables, _ = self.bodies.get(kind, ("", [], ""))
         if not text or have_changed(variables):
+            state = self._state(kind)
             describer = Describer(self._identity, self.store, in_notebook=True)
             text = digest(describer.captured(kind))
             if len(self.bodies) >= FUNCTIONS:  # a program may create classes without end
                 self.bodies.clear()
-            self.bodies[kind] = text, describer.unassigned_variables()
+            self.bodies[kind] = text, describer.unassigned_variables(), state
         return text
 
     def _stand_in(self, value: object) -> str:
-        prefix, _ = self.known
+        prefix, _, _ = self.known
         if self.is_unique and not prefix:
-            return type(value).__qualname__
+            return type_name(value)
         return self._identity(value)
 
     def _identity(self, value: object) -> str:
-        warn_unshared(self.name, type(value).__qualname__)
+        warn_unshared(self.name, type_name(value))
         return identity(value)
 
 
 def have_changed(variables: list[Variable]) -> bool:
     return any(read() is not value for read, value in variables)
+
+
+def type_name(value: object) -> str:
+    return type(value).__qualname__
 
 
 def are_short(values: tuple[Any, ...]) -> bool:
@@ -153,7 +233,7 @@ def are_short(values: tuple[Any, ...]) -> bool:
 
 
 def describe_defaults(
-    function: Callable[..., object], store: object, in_notebook: bool
+    function: Callable[..., object], store: object, in_notebook: bool, skips_assigned: bool = False
 ) -> str | None:
     """Describe the defaults and a notebook's globals that have no `__eq__`, as pickle would.
 
@@ -172,6 +252,7 @@ def describe_defaults(
         return ""
 
     describer = Describer(note, store, in_notebook)
+    describer.skips_assigned = skips_assigned
     describer.captured(
         [getattr(function, name, None) for name in ("__defaults__", "__kwdefaults__")]
     )
@@ -210,6 +291,7 @@ class Describer:
         self.repeated: set[str] = set()
         self.variables: list[tuple[str, Variable]] = []  # that the described functions read
         self.assigned: set[str] = set()  # and those that they write
+        self.skips_assigned = False  # leaves out the values of those
 
     def describe(self, value: Any) -> str:
         """Raise TypeError for an object without a value, unless it is captured."""
@@ -250,10 +332,11 @@ class Describer:
             parts = [*map(self.describe, value)]
         elif kind in (set, frozenset):
             parts = sorted(map(self.describe, value))
-        elif kind is dict:
-            parts = sorted(
-                f"{self.describe(key)}:{self.describe(each)}" for key, each in value.items()
-            )
+        elif kind in (dict, ByName):
+            parts = [f"{self.describe(key)}:{self.describe(each)}" for key, each in value.items()]
+            if kind is dict and len(parts) > 1:  # 0.9 stores results for any order under "dict"
+                return f"ordered({','.join(parts)})"
+            return f"dict({','.join(sorted(parts))})"
         else:
             parts = self._parts(value)
             if issubclass(kind, tuple):
@@ -303,6 +386,8 @@ class Describer:
         if kind is CodeType:
             return [examine_code(value).hash]
         if (fields := fields_of(value)) is not None and not isinstance(value, (dict, list, set)):
+            if not (is_model(kind) and value.model_extra):
+                fields = ByName(fields)  # as the class gives them their order
             parts = [self.describe([fields, is_model(kind) and value.model_fields_set])]
             slots = [name for base in kind.__mro__ for name in vars(base).get("__slots__", ())]
             for name in sorted({*getattr(value, "__dict__", ()), *slots} - {*fields}):
@@ -371,10 +456,11 @@ class Describer:
         self.variables += variables
         if "IPython" in sys.modules:  # its autoreload replaces the code of functions
             self.variables.append(("", (partial(getattr, function, "__code__"), function.__code__)))
+        skipped = self.assigned if self.skips_assigned else ()
         values = [
             *(function.__defaults__ or ()),
             *(function.__kwdefaults__ or {}).values(),
-            *(value for _, (_, value) in variables),
+            *(value for name, (_, value) in variables if name not in skipped),
         ]
         return [digest(repr([title, code, *map(self.captured, values)]))]
 
@@ -450,13 +536,13 @@ def shape_of(kind: type) -> str:
 
 def body_of(kind: type) -> dict[str, object]:
     """Return the methods and constants of a class, in which those of one factory may differ."""
-    return {
-        name: each
+    return ByName(
+        (name, each)
         for name, each in vars(kind).copy().items()
         if not name.startswith("__annotate")  # lazy annotations, which capture the whole class
         if (type(each) in PLAIN and not name.startswith("__"))
         or (type(each) is FunctionType and each.__code__.co_qualname.startswith(kind.__qualname__))
-    }
+    )
 
 
 def notebook_body_of(kind: type) -> list[object]:
@@ -467,7 +553,7 @@ def notebook_body_of(kind: type) -> list[object]:
     if field_names(kind) or issubclass(kind, tuple):  # with slots, only the signature has them
         with ignoring(TypeError, ValueError):
             defaults = [each.default for each in signature(kind).parameters.values()]
-    body = {}
+    body = ByName()
     for name, each in vars(kind).copy().items():
         if name.startswith("__annotate"):
             continue
@@ -507,4 +593,13 @@ def warn_unshared(name: str, kind: str) -> None:
         "that it has captured or was passed; pass key= to memoize",
         name,
         kind,
+    )
+
+
+@lru_cache(FUNCTIONS)
+def warn_changed(name: str) -> None:
+    log.warning(
+        "other processes cannot use the results of %s, as a value that it has captured changed "
+        "while it ran; pass key= to memoize",
+        name,
     )

@@ -83,7 +83,8 @@ class MemoizeMethod(CacheParts):
         result is returned uncached if that type cannot be used, if it would not be read back
         equal, or if the store is full or unavailable.
 
-        The default key covers the function's name, code, defaults, captured values and arguments.
+        The default key covers the function's name, code, defaults, captured values and arguments,
+        with the order of dicts and of `**kwargs`.
 
         Args:
             ttl: How long a result is kept. By default, it stays until it is evicted.
@@ -180,11 +181,13 @@ class Results:
         self.cache = cache
         self.__wrapped__ = function
         self.ttl = ttl
-        self.key_of = (
-            Keys(function, cache._store).key
-            if key is None
-            else (lambda args, named: key(*args, **named))
-        )
+        self.keys: Keys | None = None
+        self.key_of: Callable[[tuple[Any, ...], dict[str, object]], str]
+        if key is None:
+            self.keys = Keys(function, cache._store)
+            self.key_of = self.keys.key
+        else:
+            self.key_of = lambda args, named: key(*args, **named)
         self.owner = 0 if key is None else owner_of(function)
         self.kind: object = None  # the result type, if another process has resolved it
         self.codec: Codec | None = None
@@ -284,6 +287,7 @@ class Miss:
         # A function may call another that has the same `key=`, which must not wait for its lock.
         self.takes_lock = not (results.owner and is_held(self.store, self.lock_name))
         self.is_awaited = False  # it holds the lock, and has yet to store a result
+        self.is_current = results.keys is None or results.keys.begin()
 
     @property
     def has_value(self) -> bool:
@@ -325,7 +329,8 @@ class Miss:
         return self.value
 
     async def look_again(self, lock: Lock | AsyncLock) -> None:
-        self.value = await self.results.get_async(self.key, self.latest)
+        key = self.key if self.results.keys is None else self.results.keys.current(self.key)
+        self.value = await self.results.get_async(key, self.latest)
         self.token = lock.token
         if not (self.has_value or self.results.is_paused()):
             failure = await resolve(self.latest.entry(f"{self.lock_name}/failed"))
@@ -340,9 +345,12 @@ class Miss:
             self.value = result
             self.results.warn(error)
             return
+        key: str | None = self.key
+        if self.results.keys is not None:
+            key = self.results.keys.finish(self.key) if self.is_current else None
         try:
-            if self.takes_lock and not self.results.is_paused():
-                await self.results.set(self.key, payload, self.token)
+            if key is not None and self.takes_lock and not self.results.is_paused():
+                await self.results.set(key, payload, self.token)
                 self.is_awaited = False
         except STORE_ERRORS as error:
             self.results.note(self.key, error)
