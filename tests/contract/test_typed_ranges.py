@@ -13,6 +13,7 @@ import pytest
 from jinja2 import Template
 
 from dengine import errors
+from dengine._shared import pins
 from dengine.client._commands import ranges
 from dengine.typed import _base
 from tests.contract.blocking import Blocking, run, unwrapped
@@ -186,8 +187,13 @@ def test_count_of_a_large_view(db):
         assert len(view) == 20_000
 
 
-@pytest.mark.parametrize("db", ["Client-plain", "AsyncClient-plain"], indirect=True)
+@pytest.mark.parametrize(
+    "db", ["Store-shared", "Engine-shared", "Client-plain", "AsyncClient-plain"], indirect=True
+)
 def test_count_reads_the_keys_if_the_node_cannot_skip_locks(db, monkeypatch):
+    """As one of 0.9 does, the node refuses a parameter or a call that it does not know."""
+    for scan in (pins.RemoteScan, pins.AsyncRemoteScan):
+        monkeypatch.setattr(scan, "count_without_locks", lambda s: s._pin.count(s.range, "unknown"))
     count = ranges.count
     monkeypatch.setattr(ranges, "count", lambda of, _: count(of, "&unknown=1"))
     view = Blocking(db.typed("n/"), db._loop) if isinstance(db, Blocking) else db.typed("n/")
