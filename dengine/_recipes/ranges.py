@@ -6,7 +6,7 @@ Those classes are mappings, so a program may read a range twice, as it would the
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from operator import length_hint
 from typing import Any, Generic, TypeVar
 
@@ -64,7 +64,7 @@ class SingleUse(RangeIterator[T]):
 class NoSet(SingleUse[T]):
     """A range that leaves set operators to the view of a dict, which iterates over it."""
 
-    def __sub__(self, other: object) -> Any:
+    def __sub__(self, other: Iterable[object]) -> set[Any]:
         self._check_unread()
         return NotImplemented
 
@@ -90,4 +90,4 @@ class Listed(NoSet[T], Generic[Row, T]):
         return bool(self._rows)
 
     def __contains__(self, item: object) -> bool:
-        return item in self._converted(iter(self._rows))
+        return any(row == item for row in self._converted(iter(self._rows)))

@@ -243,11 +243,11 @@ class Converted(NoSet[T], Generic[Row, T]):
         return joined([first, self._iterator], first)
 
     def __contains__(self, item: object) -> bool:
-        return item in map(self._convert, self._all_rows())
+        return any(self._convert(row) == item for row in self._all_rows())
 
     def _rescan(self) -> Iterator[Row]:
         rows = self._snapshot
-        return self._select(rows._all_rows() if rows is self._source else rows)
+        return self._select(rows if isinstance(rows, list) else rows._all_rows())
 
     def _all_rows(self) -> list[Row]:
         """Return the rows of the whole range, also those that iteration has already passed."""
@@ -269,7 +269,7 @@ class Converted(NoSet[T], Generic[Row, T]):
     def close(self) -> None:
         super().close()
         self._source.close()
-        self._snapshot, self._whole = (), []
+        self._snapshot = self._whole = []
         self._ahead.clear()
         deque(self._rest, 0)  # discards the rows of `fill_up`
 
