@@ -177,9 +177,12 @@ class Stream(Iterator[T]):
         """Wait for the next row or the end."""
         with self.lock:
             while not self.rows.ready():
-                if (fd := self.rows.fileno()) >= 0 and not is_readable(fd, self.timeout):
-                    raise self.rows.fail(f"no response for {self.timeout:g} s")
+                self._wait()
             return self.rows.is_exhausted()
+
+    def _wait(self) -> None:
+        if (fd := self.rows.fileno()) >= 0 and not is_readable(fd, self.timeout):
+            raise self.rows.fail(f"no response for {self.timeout:g} s")
 
     def close(self) -> None:
         self.rows.close()

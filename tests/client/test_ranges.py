@@ -194,7 +194,7 @@ def test_range_is_read_at_the_revision_of_the_call(peer: Peer) -> None:
         assert len(address.busy) == 1
         items.close()
         assert not address.busy
-        assert list(items) == []
+        assert next(items, None) is None
         items = client.items()
         next(items)
         del items

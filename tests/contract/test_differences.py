@@ -113,7 +113,7 @@ def test_closing_a_range_ends_it(db, taken):
             next(found)
         found.close()
         assert bool(found) == is_client(db)  # as in 0.3
-        assert list(found) == []
+        assert next(found, None) is None
 
 
 @pytest.mark.parametrize("name", ["items", "keys", "values"])
@@ -132,7 +132,7 @@ def test_typed_ranges_are_false_if_empty_and_can_be_closed(db, name):
         for _ in range(taken):
             next(found)
         found.close()
-        assert [*rows, *found] == []
+        assert (list(rows), next(found, None)) == ([], None)
 
 
 def test_typed_views_have_the_methods_of_a_dict(db):

@@ -122,7 +122,7 @@ def test_watch_that_is_closed_while_it_reconnects_ends_without_an_error(url):
 def test_range_is_closed_just_before_its_reader_waits(url):
     with dengine.Client(url, WAIT_S) as client:
         client.update({f"row/{i}": bytes(100_000) for i in range(30)})
-        rows = client.items("row/")
+        rows = iter(client.items("row/"))
         rows.close()
         rows._wait()
         assert list(rows) == []
