@@ -53,7 +53,6 @@ LOGGERS = (
     "dengine.storage",
     "dengine.store",
     "dengine.tls",
-    "dengine.values",
 )
 FLUSH_TIMEOUT_S = 1.0  # how long a blocking call or a closing node waits for the handlers
 PAUSE_S = 60.0  # the first interval between repeats

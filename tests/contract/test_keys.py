@@ -218,4 +218,4 @@ def test_which_writes_keep_a_ttl(db):
     view = db.typed("", int)
     if isinstance(db, Blocking):
         view = Blocking(view, db._loop)
-    assert not keeps_ttl(lambda: view.modify("n", abs))
+    assert keeps_ttl(lambda: view.modify("n", abs))

@@ -72,11 +72,12 @@ def test_unknown_field_of_an_argument_is_rejected(db, account):
     class Discounted(Payment):
         discount: int = 5
 
-    with pytest.raises(errors.RequestError, match="has no field discount"):
+    with pytest.raises(errors.RequestError, match="`Discounted` would be read as `Payment`"):
         db.machine("bank", Bank).pay(account, Discounted(Decimal(1), DAY))
 
 
-def test_an_untyped_argument_arrives_as_plain_data(db):
+def test_an_untyped_argument_must_be_plain_data(db):
     bank = db.machine("bank", Bank)
     assert bank.show({1: (2.5, None)}) == "{1: [2.5, None]}"
-    assert bank.show({"ann": Decimal("9.50")}) == "{'ann': '9.50'}"
+    with pytest.raises(errors.RequestError, match="`Decimal` would be read as `str`"):
+        bank.show({"ann": Decimal("9.50")})

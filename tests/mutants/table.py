@@ -1353,44 +1353,39 @@ MUTANTS = {
         ("tests/machines/test_models.py::test_unset_fields_stay_if_a_union_needs_them",),
     ),
     1400: Mutant(
-        "a loss that is not certain gets no warning",
+        "a value that is read back changed is stored",
         "Python values",
-        ("tests/values/test_losses.py::test_any_other_loss_is_stored_with_one_warning",),
+        ("tests/values/test_losses.py::test_a_field_that_would_change_is_refused",),
     ),
     1401: Mutant(
         "a record's own `__eq__` hides a loss",
         "Python values",
-        ("tests/values/test_losses.py::test_a_certain_loss_is_refused",),
+        ("tests/values/test_losses.py::test_a_loss_is_refused_with_its_place",),
     ),
     1402: Mutant(
-        "an excluded field is stored with a warning",
+        "a dict loses the keys that its declared class lacks",
         "Python values",
-        ("tests/values/test_losses.py::test_a_certain_loss_is_refused",),
+        ("tests/values/test_round_trips.py::test_a_value_that_would_be_destroyed_is_never_stored",),
     ),
     1403: Mutant(
-        "a masked secret is taken for a conversion",
+        "a secret in a result is masked",
         "Python values",
-        ("tests/values/test_losses.py::test_a_certain_loss_is_refused",),
+        ("tests/machines/test_models.py::test_a_secret_in_an_undeclared_result_is_not_masked",),
     ),
     1404: Mutant(
-        "bytes may come back as their base64",
+        "text is read as another member of its union",
         "Python values",
-        ("tests/values/test_losses.py::test_a_certain_loss_is_refused",),
+        ("tests/values/test_losses.py::test_a_field_that_would_change_is_refused",),
     ),
     1405: Mutant(
-        "a duration may change its unit",
+        "modify drops the fields that its class lacks",
         "Python values",
-        ("tests/values/test_losses.py::test_a_certain_loss_is_refused",),
+        ("tests/values/test_unknown_fields.py::test_old_and_new_workers_run_side_by_side",),
     ),
     1406: Mutant(
-        "a field that no validator accepts loses in silence",
+        "a datetime loses its offset in msgpack",
         "Python values",
-        ("tests/values/test_losses.py::test_any_other_loss_is_stored_with_one_warning",),
-    ),
-    1407: Mutant(
-        "a memoized result is cached with a loss",
-        "Python values",
-        ("tests/values/test_results.py::test_the_caller_gets_its_own_result_with_one_warning",),
+        ("tests/values/test_round_trips.py::test_an_aware_datetime_keeps_its_offset",),
     ),
     1408: Mutant(
         "a memoized result is not converted from its attributes",
@@ -1417,23 +1412,6 @@ MUTANTS = {
         "Python values",
         ("tests/values/test_rows.py::test_memoize_neither_loads_nor_invents_a_deferred_column",),
     ),
-    1413: Mutant(
-        "a memoized row becomes a dict without its properties",
-        "Python values",
-        (
-            "tests/values/test_rows.py::test_an_undeclared_row_becomes_a_dict_only_if_that_has_all_its_attributes",
-        ),
-    ),
-    1414: Mutant(
-        "a model inside a memoized one loses its aliases",
-        "Python values",
-        ("tests/values/test_rows.py::test_a_memoized_envelope_is_sent_as_it_was",),
-    ),
-    1415: Mutant(
-        "a view of a response model drops related rows",
-        "Python values",
-        ("tests/values/test_rows.py::test_a_view_converts_a_row_from_its_attributes",),
-    ),
     1416: Mutant(
         "an expired row inside a model is stored empty",
         "Python values",
@@ -1454,23 +1432,6 @@ MUTANTS = {
         "Python values",
         ("tests/values/test_numpy.py::test_a_key_has_the_attributes_of_an_array",),
     ),
-    1420: Mutant(
-        "a memoized result is cached although it is read back changed",
-        "Python values",
-        ("tests/values/test_results.py::test_the_caller_gets_its_own_result_with_one_warning",),
-    ),
-    1421: Mutant(
-        "a field that cannot be compared gets no warning",
-        "Python values",
-        (
-            "tests/values/test_losses.py::test_a_field_that_cannot_be_compared_is_stored_with_one_warning",
-        ),
-    ),
-    1422: Mutant(
-        "a conversion of JSON is excused in msgpack",
-        "Python values",
-        ("tests/values/test_losses.py::test_what_only_json_converts_is_a_loss_in_msgpack",),
-    ),
     1423: Mutant(
         "memoize loads a relationship that the model lacks",
         "Python values",
@@ -1490,7 +1451,7 @@ MUTANTS = {
         "a state machine decodes an iterable differently from 0.6",
         "Python values",
         (
-            "tests/values/test_round_trips.py::test_a_command_gets_plain_items_for_an_iterable_and_says_so",
+            "tests/values/test_round_trips.py::test_a_command_takes_only_plain_items_for_an_iterable",
         ),
     ),
     1427: Mutant(

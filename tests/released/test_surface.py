@@ -24,6 +24,7 @@ REMOVED = [
     "parameter Client.put if_none_match",
     "parameter Client.entry consistency",
     "parameter *.open cache_bytes",
+    "parameter *.once kind",
 ]
 
 

@@ -4,16 +4,13 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from functools import partial
 from queue import SimpleQueue
-from types import MappingProxyType, SimpleNamespace
 
 import msgspec
 import pytest
 
 import dengine
 from dengine._system import log_queue
-from dengine._values.memoized import not_dumped
 from dengine.cache import _keys
 from tests.support.cluster import Cluster, eventually
 from tests.support.engines import run
@@ -146,18 +143,6 @@ def test_class_gets_a_decoder_while_it_becomes_part_of_a_key():
     for point in switch_points():
         with point(build_or_drop_a_decoder):
             assert _keys.body_of(Order) == expected
-
-
-def test_table_gets_an_attribute_while_its_properties_are_listed():
-    class Table:
-        __mapper__ = SimpleNamespace(relationships={})
-        model_fields = model_computed_fields = MappingProxyType({})
-        total = property(int)
-
-    for point in switch_points("not_dumped"):
-        table = type("Rows", (Table,), {})
-        with point(partial(setattr, table, "__msgspec_cache__", None)):
-            assert list(not_dumped(table)) == ["total"]
 
 
 FIRST_DECODERS = """
