@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypedDict
 
-from tools.guest.machine import HANG_S, IMAGE, Guest
+from tools.guest.machine import CHECKOUT, HANG_S, IMAGE, Guest
 
 NODES = (1, 2, 3)
 HTTP_PORTS = {node: 8080 + node for node in NODES}
@@ -16,6 +16,7 @@ WATCHDOG_S = 6  # instead of the unit's five minutes
 LIMIT_MIB = 128
 MOST_COMMANDS = 5  # that `dengine init` prints, up to the first write through the proxy
 HOSTS = "db:9081,db:9082,db:9083"  # the guest's address off loopback
+HEALTH = "docker inspect --format '{{.State.Health.Status}}'"
 WRITES = 300  # acknowledged before the reset
 
 
@@ -105,6 +106,13 @@ class Cluster:
             "/run/systemd/system/dengine@.service.d/check.conf && sudo systemctl daemon-reload && "
             "sudo systemctl restart dengine@n{1,2,3}"
         )
+
+
+def documented(page: str, words: str) -> list[str]:
+    """Return the commands of the block in the manual that has these words."""
+    blocks = re.findall(r"(?s)```sh\n(.*?)```", (CHECKOUT / "docs" / page).read_text())
+    [block] = (each for each in blocks if words in each)
+    return [line for line in block.replace("\\\n", "").splitlines() if not line.startswith("#")]
 
 
 def local_services(cluster: Cluster) -> str:
@@ -226,13 +234,25 @@ def restarted_image(cluster: Cluster) -> str:
     return "a new container has the data of the volume, and the settings of its environment"
 
 
+def image_with_tokens(cluster: Cluster) -> str:
+    guest = cluster.guest
+    start, new_token = documented("deploy.md", "DENGINE__ACCESS__REQUIRED")
+    guest.run(start)
+    guest.until(f"{HEALTH} dengine | grep -x healthy")
+    put = "curl -sS -o /dev/null -w '%{http_code}' http://127.0.0.1:8081/kv/key -X PUT -d value"
+    assert guest.run(put) == "401"
+    assert guest.run(f"{put} --oauth2-bearer $({new_token} 2> /dev/null)") == "200"
+    guest.run("docker rm --force dengine")
+    return "the manual's container accepts a write only with the token from its second command"
+
+
 def start_single(guest: Guest, options: str) -> None:
     """Start a standalone node that can write only to its volume, and wait until it is healthy."""
     guest.run(
         "docker run --detach --name single --read-only --volume single:/var/lib/dengine "
         f"--env DENGINE__ACCESS__TRUSTED_NETWORK=true {options} {IMAGE}"
     )
-    guest.until("docker inspect --format '{{.State.Health.Status}}' single | grep -x healthy")
+    guest.until(f"{HEALTH} single | grep -x healthy")
 
 
 def stop_single(guest: Guest) -> None:
@@ -278,7 +298,7 @@ SYSTEMD: dict[str, Check] = {
     "reset": reset,
 }
 LOCAL: dict[str, Check] = {"init": local_services}
-DOCKER: dict[str, Check] = {"image": image, "restart": restarted_image}
+DOCKER: dict[str, Check] = {"image": image, "restart": restarted_image, "tokens": image_with_tokens}
 COMPOSE: dict[str, Check] = {
     "init": containers,
     "kill -9": killed_container,
@@ -289,5 +309,5 @@ REMOVE_SERVICES = (
     "sudo systemctl disable --now dengine@n{1,2,3}; "
     "sudo rm -rf /{etc,opt,var/lib}/dengine /run/systemd/system/dengine@.service.d"
 )
-REMOVE_VOLUME = "docker volume rm single"
+REMOVE_VOLUME = "docker volume rm single dengine"
 REMOVE_CONTAINERS = "docker compose down --volumes"

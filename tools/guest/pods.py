@@ -3,8 +3,7 @@
 import re
 from collections.abc import Callable
 
-from tools.guest.checks import LIMIT_MIB, NODES, Check, Cluster
-from tools.guest.machine import CHECKOUT
+from tools.guest.checks import LIMIT_MIB, NODES, Check, Cluster, documented
 
 PODS = "pod/dengine-1 pod/dengine-2 pod/dengine-3"
 WAIT = f"kubectl wait --for=condition=Ready --timeout=2m {PODS}"
@@ -17,13 +16,6 @@ for count in range({8 * LIMIT_MIB}):
 else: sys.exit("the nodes refused nothing")
 print(count // 4)"""
 REMOVE = "kubectl delete --filename kubernetes.yaml && kubectl delete pvc --all"
-
-
-def documented(page: str, words: str) -> list[str]:
-    """Return the commands of the block in the manual that has these words."""
-    blocks = re.findall(r"(?s)```sh\n(.*?)```", (CHECKOUT / "docs" / page).read_text())
-    [block] = (each for each in blocks if words in each)
-    return [line for line in block.splitlines() if not line.startswith("#")]
 
 
 def leader(cluster: Cluster) -> int:
