@@ -20,6 +20,7 @@ Error
 │   │       └── NoMemoryError   the node is low on memory (also a MemoryError)
 │   └── OutcomeUnknownError  the write may or may not be applied; read before retrying
 ├── PartialWriteError     a batch was rejected after earlier ones were written
+├── ResultError           a command was applied, but its result cannot be returned
 ├── ClosedError           the node or store was closed, by its owner or by a fatal error
 │   └── ForkedError       used in a child of the process that opened it
 └── FatalError            the node has stopped; every later call raises the same error
@@ -156,6 +157,10 @@ class PartialWriteError(Error):
     def __init__(self, message: str, count: int = 0) -> None:
         super().__init__(message)
         self.count = count
+
+
+class ResultError(Error):
+    """A state machine's call succeeded, but its result cannot be returned. Its changes are kept."""
 
 
 class ClosedError(Error):

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from dengine._machines.base import DECODER, ENCODER, Machine, Method, plain
 from dengine._model.interrupts import pass_interrupt
-from dengine.errors import Error, OutcomeUnknownError, Refused, RequestError
+from dengine.errors import Error, OutcomeUnknownError, Refused, RequestError, ResultError
 
 RETENTION_MS = 60_000  # how long a result is kept for retries, at most
 MAX_RESULTS = 50_000  # beyond this or the next limit, the oldest results are evicted
@@ -24,6 +24,7 @@ ENDS_COROUTINES = StopIteration, StopAsyncIteration
 SUCCEEDED = ""
 REFUSED = "refused"
 FAILED = "failed"
+DONE = "the command was done"  # begins the message of a FAILED outcome if only its result failed
 ARGUMENTS = re.compile(r"^(the command [^\[]+/\d+) \[.*?\](?= failed| was refused)")
 
 # (result, True) or (exception, False). It is a plain tuple, as the compiled loop makes them too.
@@ -109,9 +110,11 @@ class ResultCache:
             return unencodable_result(error), False
         computed, detail = self.details.get(number, (b"", ""))
         if computed == result:
-            return RequestError(without_arguments(detail)), False
+            kind, value = FAILED, detail
         if kind == SUCCEEDED:
             return value, True
+        if kind == FAILED and value.startswith(DONE):
+            return ResultError(value), False
         return (Refused if kind == REFUSED else RequestError)(without_arguments(value)), False
 
 
@@ -174,10 +177,10 @@ def outcome_unknown(reason: str) -> OutcomeUnknownError:
     return error
 
 
-def unencodable_result(error: Exception) -> RequestError:
+def unencodable_result(error: Exception) -> ResultError:
     # This message is stored in the ResultCache and must not change.
-    return RequestError(
-        f"the command was done, and what it returned is no plain data: {error}; "
+    return ResultError(
+        f"{DONE}, and what it returned is no plain data: {error}; "
         "return numbers, text, bytes, lists and dicts"
     )
 

@@ -55,7 +55,7 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
     detail = str(explanation or describe(response))
     code = str(problem.get("code", ""))
     if code == "no_json":  # from a state machine; every node would agree
-        return ErrorResponse(OUTCOMES["REFUSED"], detail, lambda: errors.RequestError(detail), code)
+        return ErrorResponse(OUTCOMES["REFUSED"], detail, lambda: errors.ResultError(detail), code)
     cause = str(problem.get("cause", ""))
     if code == "partial_write" and isinstance(count := problem.get("count"), int):
         return ErrorResponse(

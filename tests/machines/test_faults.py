@@ -124,7 +124,7 @@ def test_only_the_stored_error_has_the_arguments(
 @pytest.mark.parametrize("what", ["long", "half", "deep", "object"])
 def test_unserializable_result_fails_only_its_caller(tmp_path: Path, what: str) -> None:
     with opened(tmp_path / "s", notes=Notes()) as store:
-        with pytest.raises(errors.RequestError, match="returned is no plain data"):
+        with pytest.raises(errors.ResultError, match="returned is no plain data"):
             store.machine("notes").give(what)
         assert store.machine("notes").count() == 0
 

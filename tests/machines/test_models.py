@@ -89,7 +89,7 @@ def test_unset_fields_stay_if_a_union_needs_them(db):
 
 
 def test_a_secret_in_a_result_is_not_masked(db):
-    with pytest.raises(errors.RequestError, match=r"command was done.*\$\.password"):
+    with pytest.raises(errors.ResultError, match=r"command was done.*\$\.password"):
         db.machine("m", Profile).login()
 
 
@@ -113,7 +113,7 @@ def test_an_undeclared_argument_that_would_change_its_type_is_refused():
 
 
 def test_a_secret_in_an_undeclared_result_is_not_masked(db):
-    with pytest.raises(errors.RequestError, match=r"command was done.*\$\[0\]\.password"):
+    with pytest.raises(errors.ResultError, match=r"command was done.*\$\[0\]\.password"):
         db.machine("m", Profile).logins()
 
 

@@ -14,7 +14,7 @@ import msgspec
 from dengine._core.base.digest import hashed
 from dengine._core.http.body import without_bom
 from dengine._model.names import MSGPACK
-from dengine._model.outcomes import failure
+from dengine._model.outcomes import failure, sentence
 from dengine._security.permissions import authorize
 from dengine._server import gate
 from dengine._server.gate.memory import require_room
@@ -28,7 +28,7 @@ from dengine._server.http.handler import (
 from dengine._server.http.leases import revision
 from dengine._server.http.ranges import consistency
 from dengine._values.records import encode_model
-from dengine.errors import Error, Refused, RequestError
+from dengine.errors import Error, Refused, RequestError, ResultError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
@@ -89,6 +89,8 @@ class Machines:
             result = await self.runner.call(machine, name, args, named, policy, request_id)
         except Refused as error:
             return problem_response(str(error), "refused", 406, revision(self.engine))
+        except ResultError as error:
+            return problem_response(f"{sentence(str(error))}.", "no_json", 500)
         except Error as error:
             summary = getattr(error, "summary", None)  # set for an exception in a query
             return error_response(error if summary is None else RequestError(summary), "bad_call")
