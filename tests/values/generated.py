@@ -25,6 +25,7 @@ from uuid import UUID
 
 import dengine
 from dengine._machines.command_results import run_query
+from dengine._model.interrupts import ignoring
 from dengine._values.codecs import checked_codec
 
 PRELUDE = """
@@ -551,7 +552,7 @@ def is_equal_unchecked(case: Case, store: Any) -> bool:
     """Return whether a new copy of the case is read back equal if nothing is compared."""
     if "Iterable" in case.source:  # pydantic makes it an iterator, which no second reader sees
         return False
-    with patch("dengine._values.losses.loss_in", lambda _: ""), contextlib.suppress(Exception):
+    with patch("dengine._values.losses.loss_in", lambda _: ""), ignoring(Exception):
         again = Case(case.seed)
         results = again.round_trip(store)
         return bool(results) and all(map(again.is_right, results))
