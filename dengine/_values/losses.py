@@ -37,7 +37,8 @@ Check = Callable[[object, object], None]  # takes what was written and what was 
 def checker(kind: object, *, is_declared_only: bool = False) -> Check:
     """Return a function that raises ValueError unless a value of this type was read back equal.
 
-    With `is_declared_only`, what has no declared type may become plain data, unless it is a secret.
+    With `is_declared_only`, what has no declared type may become plain data. A secret or a private
+    attribute may not, since it is never written.
     """
     trusts_eq = cache(lambda: is_reliable(kind))  # decoding first resolves forward references
 
@@ -63,7 +64,11 @@ def differ_only_in_tuples(written: Any, read: Any) -> bool:
 
 
 def is_undeclared(part: Part) -> bool:
-    return not hasattr(part.written, "get_secret_value") and any(
+    is_hidden = hasattr(part.written, "get_secret_value") or any(
+        each.parent and each.key in getattr(each.parent.read, "__private_attributes__", ())
+        for each in part.lineage
+    )
+    return not is_hidden and any(
         not is_record(each.read) and any(hint in (Any, object) for hint in hints_of(each) or [Any])
         for each in part.lineage
         if each.read is not MISSING

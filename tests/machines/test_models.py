@@ -93,6 +93,20 @@ def test_a_secret_in_a_result_is_not_masked(db):
         db.machine("m", Profile).login()
 
 
+def test_a_private_attribute_of_a_result_is_not_reset():
+    class Cart(BaseModel):
+        owner: str
+        _total: int = 0
+
+    def cart(self) -> Cart: ...
+
+    (method := dengine.query(cart)).prepare()
+    assert method.result(value := Cart(owner="ann")) == value
+    value._total = 5
+    with pytest.raises(ValueError, match=r"\$\._total"):
+        method.result(value)
+
+
 def test_a_time_is_checked_only_before_it_is_logged():
     method, past = methods_of(Profile)["change"], datetime.now(UTC) - timedelta(1)
     with pytest.raises(errors.RequestError, match="future"):
