@@ -26,7 +26,7 @@ INCLUDED = re.compile(
     | _system/(__init__ | backend | clock | fork_hooks | hosts | readiness | stdio | text | threads
                | tls_errors | unix)
     | cli/(__init__ | admin | arguments | attach | credentials | output | progress
-           | clusters | exporting | importing
+           | clusters | endpoints | exporting | importing
            | kv | lease | listing | member | snapshot | status | token | transfer | watch)
     )\.py)""",
     re.VERBOSE,
