@@ -100,8 +100,8 @@ class Fetch(RetryLoop[Offer]):
             # A query of a state machine looks like a command, and may need no leader.
             may_be_query = limits.consistency == "eventual" and self.path.startswith("/machines/")
             if not (header or may_be_query):
-                why = limits.unavailable or "it has no leader"
-                self.record_failure(address, Reason(f"the node gave no Dengine-Deadline: {why}"))
+                why = limits.unavailable or "it has no leader, or a proxy drops Dengine-Deadline"
+                self.record_failure(address, Reason(f"the node takes no writes because {why}"))
                 return None
         self.asked = started
         return super().on_response(address, response, started, now)
