@@ -215,6 +215,8 @@ def test_an_interrupted_iterator_skips_no_page(db):
             found.extend(rows)
         except dengine.errors.UnavailableError:
             continue
+        except RuntimeError:  # it is used up, since the interrupt came after the last row
+            pass
         assert len({key for key, _ in found}) == len(found) >= len(keys) - 1
     free_abandoned_sockets(db)
 

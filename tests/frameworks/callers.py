@@ -77,7 +77,7 @@ def compute_once(barrier, url):
     barrier.wait(WAIT_S)
     with ThreadPoolExecutor(10) as pool:
         return [
-            *pool.map(lambda _: store.once("setup", lambda: slowly("setup"), str), range(10)),
+            *pool.map(lambda _: store.once("setup", lambda: slowly("setup"), int), range(10)),
             *pool.map(lambda _: memoized(), range(10)),
         ]
 
