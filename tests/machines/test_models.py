@@ -101,7 +101,8 @@ def test_a_private_attribute_of_a_result_is_not_reset():
     def cart(self) -> Cart: ...
 
     (method := dengine.query(cart)).prepare()
-    assert method.result(value := Cart(owner="ann")) == value
+    value = Cart(owner="ann")
+    assert method.result(value) == value
     value._total = 5
     with pytest.raises(ValueError, match=r"\$\._total"):
         method.result(value)
