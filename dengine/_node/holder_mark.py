@@ -87,6 +87,7 @@ class HolderMark:
         if mark.renew():
             with ignoring(OSError):
                 self.files.remove(HOLDER_FILE)
+        mark.close()
 
     def _keep(self, mark: Mark) -> None:
         while self.mark is mark and mark.renew():
@@ -131,5 +132,5 @@ def open_elsewhere(files: Files) -> LockedError:
 def taken_over(files: Files) -> LockedError:
     return LockedError(
         f"{printable(files.path)} was taken over by another sandbox or machine while this process "
-        f"was paused, or {HOLDER_FILE} was removed; give each its own directory"
+        f"was paused, or {HOLDER_FILE} is gone or unreadable; give each its own directory"
     )

@@ -11,7 +11,7 @@ from dengine._system.backend import PORTABLE
 from dengine._system.files import Files
 
 OWN_NAME = re.compile(
-    r"lock|clock|deletions|dengine-serve|admin\.token|(meta|reserve)(\.new|\.lost)?"
+    r"lock(\.holder)?|clock|deletions|dengine-serve|admin\.token|(meta|reserve)(\.new|\.lost)?"
     r"|[0-9a-f]{16}\.(seg|snap)(\..*)?"
 )
 SUBDIRECTORIES = ("log", "snapshot")

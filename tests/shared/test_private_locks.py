@@ -17,9 +17,14 @@ from tests.support.requirements import needs_program, needs_root
 pytestmark = [pytest.mark.long, pytest.mark.timing, needs_root, needs_program("bindfs")]
 # Writes each line of its input as a key.
 HOLDER = """
-import dengine, sys
+import contextlib, dengine, os, resource, sys
 with dengine.open(sys.argv[1]) as db:
     for line in sys.stdin:
+        if line == "use up descriptors\\n":
+            resource.setrlimit(resource.RLIMIT_NOFILE, (100, 100))
+            with contextlib.suppress(OSError):
+                while True:
+                    os.dup(0)
         try:
             print(db.put(line.strip(), "1"), flush=True)
         except dengine.errors.Error as error:
@@ -66,6 +71,13 @@ def test_second_node_is_refused_until_the_first_has_closed(views, holder, tmp_pa
     assert not (views[1] / "lock.holder").exists()
     with dengine.open(views[1], lock_timeout=0) as db:
         assert list(db) == [b"first", b"second"]
+
+
+def test_holder_without_free_descriptors_keeps_the_directory(views, holder):
+    assert write(holder, "use up descriptors") == "2"
+    with pytest.raises(LockedError, match="open in another"):
+        dengine.open(views[1], lock_timeout=0).close()
+    assert write(holder, "third") == "3"
 
 
 def test_store_opens_after_its_holder_was_killed(views, holder):

@@ -10,4 +10,7 @@ class Mark:
         """Renew it if that was more than `valid_s` ago. Raise `error` if it is lost."""
 
     def renew(self) -> bool:
-        """Return False if another has replaced or removed it."""
+        """Return False if another has replaced or removed it, or may have."""
+
+    def close(self) -> None:
+        """Release the descriptor that the last renewal has reserved for the next."""

@@ -11,7 +11,7 @@ from dengine._core.base.interfaces cimport Io, iovec
 from dengine._core.base.kernel cimport kernel_at
 
 cdef extern from "<fcntl.h>" nogil:
-    int O_RDWR, O_CLOEXEC, O_NOFOLLOW
+    int O_RDONLY, O_RDWR, O_CLOEXEC, O_NOFOLLOW
 
 
 cdef class Mark:
@@ -23,6 +23,7 @@ cdef class Mark:
     cdef uint64_t next
     cdef object error                       # raised once it is lost
     cdef bint is_lost
+    cdef int spare                          # a descriptor that is given up for each renewal
 
     def __init__(self, files, str name not None, uint64_t first, double valid_s, error):
         self.io = kernel_at(files)
@@ -30,6 +31,15 @@ cdef class Mark:
         self.next = first
         self.valid_us = <uint64_t>(valid_s * 1e6)
         self.error = error
+        self.reserve()
+
+    cdef void reserve(self) noexcept:
+        self.spare = self.io.open(self.io.ctx, b"/dev/null", O_RDONLY | O_CLOEXEC, 0)
+
+    cpdef void close(self) noexcept:
+        if self.spare >= 0:
+            self.io.close(self.io.ctx, self.spare)
+        self.spare = -1
 
     def check(self):
         if self.io.now_us(self.io.ctx) > self.until_us and not self.renew():
@@ -41,14 +51,22 @@ cdef class Mark:
         cdef uint64_t found = 0
         cdef iovec part = iovec(&self.next, sizeof(self.next))
         cdef uint64_t now_us = io.now_us(io.ctx)
+        cdef bint is_own = False
+        self.close()
         cdef int fd = io.open(io.ctx, self.path, O_RDWR | O_CLOEXEC | O_NOFOLLOW, 0)
-        self.is_lost |= fd == -ENOENT           # other errors may pass, as a lack of descriptors
         if fd >= 0:
             if io.pread(io.ctx, fd, &found, sizeof(found), 0) >= 0:
                 self.is_lost |= found != self.written
-            if not self.is_lost and io.pwritev(io.ctx, fd, &part, 1, 0) > 0:
+                is_own = not self.is_lost
+            if is_own and io.pwritev(io.ctx, fd, &part, 1, 0) > 0:
                 self.written = self.next
                 self.next += 1
+                self.until_us = now_us + self.valid_us
             io.close(io.ctx, fd)
-        self.until_us = 0 if self.is_lost else now_us + self.valid_us
+        # Other errors may pass, but only while no opener can have taken over.
+        self.is_lost |= fd == -ENOENT or (not is_own and now_us > self.until_us)
+        if self.is_lost:
+            self.until_us = 0
+        else:
+            self.reserve()
         return not self.is_lost
