@@ -41,7 +41,7 @@ class Ledger(dengine.Machine):
         if amount <= 0:
             raise dengine.Refused("the amount must be positive")
         if self.accounts.get(source, 0) < amount:
-            raise dengine.Refused("not enough money")  # check before changing any state
+            raise dengine.Refused("not enough money")
         self.accounts[source] -= amount
         self.accounts[target] = self.accounts.get(target, 0) + amount
         self.last = self.now

@@ -307,7 +307,6 @@ MAY_SLEEP = {
     "retried": "a polling loop",
     "Ledger": "a slow command",
     "test_servers_under_load": "limits the rate of its load",
-    "test_intact_nodes_send_their_state_first": "a slow node",
     "test_deadline_of_a_write_without_a_key_is_checked_after_the_wait": "outlasts a deadline",
     "test_blocking_the_application_loop_does_not_cost_leadership": "a blocking handler",
     "test_watchdog_is_pinged_only_while_the_loop_runs": "a blocking handler",

@@ -3,9 +3,8 @@
 base            `Machine`, `command` and `query`, and the encoding of arguments
 serialization   the default `save` and `load`
 command_results results, errors, and the result cache for retries
-sources         hashes of the machines' source files
-versions        negotiation of command versions between nodes
-downgrade       what a node that was rolled back has to keep
+sources         hashes of the machines' source code
+versions        what the nodes' programs announce, and which commands all can run
 state           a node's machines and their replicated metadata
 runner          running commands in log order, rollback and saving
 verdicts        the protocol by which nodes agree on the outcomes of commands

@@ -10,16 +10,12 @@ import contextlib
 import logging
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
-from dengine._core.calls.machines import build_command, voters
+from dengine._core.calls.machines import build_command
 from dengine._machines.base import ENCODER
 from dengine._machines.runner import Runner
-from dengine._machines.verdicts import PIECE, PIECE_BYTES, REQUEST
+from dengine._machines.verdicts import REQUEST
 from dengine.errors import Error, NoSpaceError
-
-if TYPE_CHECKING:
-    from dengine._core.node.driver import Driver
 
 POLL_S = 0.005  # interval when polling for the runner's progress
 SILENT_S = 1.0  # after this long without an outcome, any node records one
@@ -38,9 +34,6 @@ class Agreement:
     only on failure.
     """
 
-    driver: Driver  # set once the node is open
-    node: int  # this node's ID; set at the same time
-
     def __init__(
         self,
         runner: Runner,
@@ -54,7 +47,6 @@ class Agreement:
         self.append_quietly = append_quietly
         self.caught_up = False  # the node has seen the whole log since it started
         self.transfer: asyncio.Task[None] | None = None  # sends our state to another node
-        self.waited_for: set[tuple[int, int]] = set()  # requests; see `let_others_answer`
         self.sent: tuple[int, int] | None = None  # (`confirmed`, `resets`) at the last record
         self.full = False  # that record was rejected for lack of space
         self.settled = 0  # `runner.settled` after the last step
@@ -83,12 +75,12 @@ class Agreement:
         verdicts = self.runner.verdicts
         overdue = self.waited_s > SILENT_S
         view = (verdicts.confirmed, runner.resets)  # at most one record is sent for each
-        is_current = runner.settled == verdicts.confirmed and not runner.stuck
-        if runner.stuck:
+        is_current = runner.settled == verdicts.confirmed and not runner.needed
+        if runner.needed:
             self.request_state()
 
         is_due = is_current and runner.settled < runner.number and self.sent != view
-        if is_due and self.is_record_due(awaited or overdue):
+        if is_due and (awaited or overdue):
             record = runner.outcomes(lambda number: overdue or is_own(number))
             if record is not None:
                 self.sent = view
@@ -99,24 +91,7 @@ class Agreement:
         if is_current and verdicts.requests and self.transfer is None:
             oldest_request = min(verdicts.requests.values())
             if oldest_request <= runner.settled:
-                is_unanswered = not self.waited_for.isdisjoint(verdicts.requests.items())
-                may_send = is_unanswered or not runner.keeps_commands()
-                work = self.send_state() if may_send else self.let_others_answer()
-                self.transfer = self.loop.create_task(work)
-
-    def is_record_due(self, is_needed_here: bool) -> bool:
-        """While a node is rolled back, the nodes with the newer release record all outcomes.
-
-        An outcome may depend on a field that it lacks. If it recorded a success that the others
-        cannot reproduce, they would have to copy its state, and lose that field everywhere.
-        """
-        downgrade = self.runner.downgrade
-        if downgrade.lost:
-            connected = [node for node, is_up in voters(self.driver).items() if is_up]
-            if downgrade.parts_in_use([node for node in connected if node != self.node]):
-                return self.waited_s > 2 * SILENT_S
-        older = downgrade.older_nodes
-        return is_needed_here or (bool(older) and not older.isdisjoint(self.runner.peers()))
+                self.transfer = self.loop.create_task(self.send_state())
 
     def recorded(self, future: asyncio.Future[int]) -> None:
         self.full = isinstance(future.exception(), NoSpaceError)
@@ -124,47 +99,35 @@ class Agreement:
             self.waited_s = max(self.waited_s, SILENT_S)
 
     def must_wait(self) -> bool:
-        """Return whether the runner is stuck too soon after a copy, and has the memory to wait."""
+        """Return whether it needs a state too soon after a copy, and has the memory to wait."""
         return (
-            self.runner.stuck not in (0, self.requested_for)
+            self.runner.needed not in (0, self.requested_for)
             and time.monotonic() < self.requested_at + pause_after_copy(self.runner.saved_size)
             and not self.runner.has_backlog()
         )
 
     def request_state(self) -> None:
-        """Ask for another node's state when that is due. Raise FormatError if none has one."""
+        """Ask for another node's state when that is due. Raise FormatError if none can help."""
         runner = self.runner
-        if {*runner.peers()} <= {*runner.verdicts.requests}:
+        if runner.stuck and (
+            runner.is_outdated() or {*runner.peers()} <= {*runner.verdicts.requests}
+        ):
             raise runner.replay_error()
         now = time.monotonic()
-        is_due = self.requested_for != runner.stuck or now > self.requested_at + STUCK_S
+        is_due = self.requested_for != runner.needed or now > self.requested_at + STUCK_S
+        if not (runner.stuck or runner.is_vote_final):  # others may yet report the same hash
+            is_due &= self.waited_s > max(STUCK_S, pause_after_copy(runner.saved_size))
         if is_due and not self.must_wait():
-            self.requested_for = runner.stuck
+            self.requested_for = runner.needed
             self.requested_at = now
             log.error("%s; waiting for the state of another node", runner.mismatch())
-            self.report(REQUEST, (self.node, runner.stuck))
-
-    async def let_others_answer(self) -> None:
-        """Delay the pending requests, as this node's state lacks fields that the others have."""
-        requests = {*self.runner.verdicts.requests.items()}
-        try:
-            await asyncio.sleep(STUCK_S)
-            self.waited_for = requests
-        finally:
-            self.transfer = None
-            self.runner.wake()
+            self.report(REQUEST, (runner.node, runner.needed))
 
     async def send_state(self) -> None:
         runner = self.runner
-        if runner.keeps_commands():
-            runner.downgrade.report_copy(runner.peers())
         try:
-            head = self.node, runner.settled, runner.verdicts.read
-            state = runner.at_settled(runner.dump)
-            for at in range(0, len(state), PIECE_BYTES):
-                number = await self.send(
-                    PIECE, (*head, at, len(state), state[at : at + PIECE_BYTES])
-                )
+            for piece in runner.pieces(runner.node):
+                number = await self.append(piece)
             while runner.verdicts.read < number:  # noqa: ASYNC110
                 await asyncio.sleep(POLL_S)
         except (Exception, SystemExit) as error:  # from the cluster or the user's `save`
@@ -174,16 +137,13 @@ class Agreement:
             self.transfer = None
             runner.wake()
 
-    def send(self, key: bytes, args: tuple[object, ...]) -> asyncio.Future[int]:
-        """Append an internal command to the log. The future resolves to its number. Thread-safe."""
-        return self.append(build_command(key, ENCODER.encode(args)))
-
     def report(self, key: bytes, args: tuple[object, ...]) -> None:
         """Send an internal command and ignore its outcome. Thread-safe."""
 
         def send() -> None:
             with contextlib.suppress(Error):
-                self.send(key, args).add_done_callback(lambda sent: sent.exception())
+                command = build_command(key, ENCODER.encode(args))
+                self.append(command).add_done_callback(lambda sent: sent.exception())
 
         if self.caught_up:  # older commands may have run under another program
             with contextlib.suppress(RuntimeError):

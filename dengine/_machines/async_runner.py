@@ -33,12 +33,20 @@ from dengine._machines.agreement import POLL_S, STUCK_S, Agreement
 from dengine._machines.base import Machine, Method
 from dengine._machines.command_results import outcome_unknown, run_query
 from dengine._machines.divergence import DivergenceDetector, run_in_child
-from dengine._machines.runner import Runner
+from dengine._machines.runner import Runner, log
 from dengine._machines.state import decimal_settings
 from dengine._machines.verdicts import OUTCOMES
-from dengine._machines.versions import ANNOUNCE, key_of
+from dengine._machines.versions import key_of
 from dengine._model.outcomes import failure
-from dengine.errors import CLOSED, ClosedError, Error, NoSpaceError, RequestError, UnavailableError
+from dengine.errors import (
+    CLOSED,
+    ClosedError,
+    Error,
+    FormatError,
+    NoSpaceError,
+    RequestError,
+    UnavailableError,
+)
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Consistency, EngineBase
@@ -105,7 +113,10 @@ class AsyncRunner:
         self.busy_s = 0.0  # see `yield_to_node`
         self.refusing = False  # the runner is stuck, and will be for a while
         self.has_caught_up = False  # it has run all committed commands, at some time
-        self.last_save_through = 0  # see `needs_snapshot`
+        self.is_reading_log = True  # no command runs yet, since a later state may replace it
+        self.initial_state: list[
+            bytes
+        ] = []  # pieces that a single node logs with its first command
         self.scheduled = False  # a call to `step` is pending
         self.ended = False  # the engine was closed, or its node has stopped
         self.is_state_final = False  # the machines' loop has noticed that, so no command is running
@@ -114,49 +125,64 @@ class AsyncRunner:
         self.agreed: dict[str, int] = {}
         self.fresh_until = 0.0
         self.announcing: asyncio.Task[None] | None = None
-        self.detector: DivergenceDetector | None = None
         self.timer: asyncio.TimerHandle | None = None
         self.error: Exception | None = None  # the error that stopped the node
 
     # ---------------------------------------------------------------------------------- life cycle
     def attach(self, driver: Driver) -> None:
-        self.driver = self.agreement.driver = driver
-        node = report(driver)["node_id"]
-        self.node = self.agreement.node = self.runner.downgrade.node = node
+        self.driver = driver
+        self.node = self.runner.node = node = report(driver)["node_id"]
         self.runner.peers = lambda: [each for each in members(driver) if each != node]
-        self.loaded_count = get_machine_log(driver).count  # the last command in the snapshot
-        attach_runner(driver, self.on_commands)
-
-    async def replay(self, engine: EngineBase) -> None:
-        """Run the commands that the node has applied. Raise if the program cannot replay them."""
-        if len(members(self.driver)) < 2:  # a single node commits its whole log right away
-            with contextlib.suppress(UnavailableError):
-                await engine._pin(consistency="linearizable")
-        count = get_machine_log(self.driver).count
-        while self.runner.number < count and not (
-            self.error or self.ended or self.runner.stuck or self.runner.missing
-        ):
-            self.step()
-            await asyncio.sleep(0)
-        if self.error is not None:
-            raise self.error
-        if self.runner.stuck and len(members(self.driver)) < 2:
-            self.step()  # the log may contain a state that unblocks it
-            if self.runner.stuck:
-                raise self.runner.replay_error()
-
-    def start(self, engine: EngineBase) -> None:
-        """Announce this program's commands and start comparing states, once the node serves."""
-        driver = self.driver
-        self.engine.reference = weakref.ref(engine)
-        self.announcing = asyncio.ensure_future(self.announce())
+        agreement = self.agreement
         self.detector = DivergenceDetector(
             self.runner,
-            self.node,
-            self.agreement.report,
+            agreement.report,
             partial(run_in_child, self.loop),
-            is_single_node=lambda: len(members(driver)) < 2,
+            is_idle=lambda: len(members(driver)) < 2 or not agreement.caught_up,
         )
+        attach_runner(driver, self.on_commands)
+
+    @property
+    def is_single(self) -> bool:
+        return members(self.driver) == [self.node]
+
+    async def replay(self, engine: EngineBase) -> None:
+        """Run the commands that the node has applied. Raise if the program cannot replay them.
+
+        Call this in the machines' loop.
+        """
+        runner = self.runner
+        if self.is_single:  # it commits its whole log right away
+            with contextlib.suppress(UnavailableError):
+                await engine._pin(consistency="linearizable")
+        self.is_reading_log = False
+        count = get_machine_log(self.driver).count
+        self.step()
+        while runner.number < count and not (
+            self.error or self.ended or runner.stuck or runner.missing
+        ):
+            await asyncio.sleep(0)
+            self.step()
+        if self.error is not None:
+            raise self.error
+        if self.is_single and not self.ended:
+            if runner.stuck:
+                raise runner.replay_error()
+            if any(runner.unsaved.values()):
+                self.initial_state = [*runner.pieces_for_next_start()]
+            if not self.versions.is_announced(self.node):  # it must precede the first command
+                with contextlib.suppress(UnavailableError, NoSpaceError):
+                    await propose_once(engine, runner.announcement())
+                    self.step()
+
+    async def replay_in_worker(self, engine: EngineBase) -> None:
+        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self.replay(engine), self.loop))
+
+    def start(self, engine: EngineBase) -> None:
+        """Announce this program's commands, once the node serves."""
+        self.is_reading_log = False
+        self.engine.reference = weakref.ref(engine)
+        self.announcing = asyncio.ensure_future(self.announce())
 
     async def announce(self) -> None:
         while True:
@@ -165,33 +191,41 @@ class AsyncRunner:
                 self.agreement.caught_up = True
                 self.schedule_step()
                 await self.wait_settled(get_machine_log(self.driver).count)
-                self.note_caught_up()
+                await self.in_loop(self.runner.check_against_peers)
+                self.has_caught_up = True
                 if self.versions.is_announced(self.node):
-                    self.runner.stop_checking_fields()
                     return
-                await self.agreement.send(ANNOUNCE, (self.node, self.versions.announcement()))
+                await self.agreement.append(self.runner.announcement())
+            except FormatError as error:
+                self.stop(error)
+                return
             except Error as error:
                 if not isinstance(error, (UnavailableError, NoSpaceError)):
                     return  # the engine is closed
                 await asyncio.sleep(ANNOUNCE_RETRY_S)
 
-    def note_caught_up(self) -> None:
-        runner = self.runner
-        if runner.downgrade.announced_at <= self.loaded_count:  # the snapshot has kept commands
-            runner.save_through = max(runner.save_through, runner.downgrade.announced_at)
-        self.has_caught_up = True
-        self.schedule_step()
+    def stop(self, error: Exception) -> None:
+        if self.error is None and not self.ended:
+            self.error = error
+            stop_node(self.driver, error)
 
-    def needs_snapshot(self) -> bool:
-        """Return True once when a snapshot has kept commands that it need not keep any more.
+    async def finish(self, seconds: float) -> None:
+        """Call this before closing, once no new calls arrive.
 
-        Called in the node's thread.
+        A single node logs its state, so that the next program need not run any earlier command.
         """
-        number = self.runner.save_through
-        if not self.last_save_through < number <= get_machine_log(self.driver).state_number:
-            return False
-        self.last_save_through = number
-        return True
+        await self.finish_calls(seconds)
+        if self.ended or self.error or not (self.is_single and self.loop.is_running()):
+            return
+        if self.engine.reference and self.runner.has_new_commands(get_machine_log(self.driver)):
+            try:
+                async with asyncio.timeout(seconds):
+                    await self.wait_settled(get_machine_log(self.driver).count)
+                    await self.in_loop(self.step)  # that loop may be blocked
+                for piece in await self.in_loop(self.runner.pieces_for_next_start):
+                    await self.agreement.append(piece)
+            except (Error, TimeoutError) as error:
+                log.warning("the state machines were not saved before closing: %r", error)
 
     async def save(self) -> None:
         """Replace the commands so far by the saved state, so that a snapshot can omit them."""
@@ -201,9 +235,6 @@ class AsyncRunner:
             self.step()
             if not (self.runner.saving or self.runner.stuck or self.ended or self.error):
                 self.runner.save()
-            if self.runner.keeps_commands():
-                self.runner.save_through = self.runner.number
-                return 0
             return self.runner.number
 
         try:
@@ -305,6 +336,10 @@ class AsyncRunner:
         self.scheduled = False
         if self.ended or self.error is not None:  # the node is stopping
             return
+        if self.is_reading_log:
+            get_machine_log(self.driver).take(sys.maxsize)
+            self.driver.resume()
+            return
         runner = self.runner
         agreement = self.agreement
         started = time.monotonic()
@@ -313,20 +348,17 @@ class AsyncRunner:
             if agreement.settled != runner.settled:
                 agreement.note_progress()
             self.wake_waiters()
-            if self.has_caught_up and (runner.downgrade.lost or runner.downgrade.reported):
-                runner.downgrade.report(runner.peers())
             if agreement.caught_up:
                 agreement.participate(bool(self.results or self.waiting), self.is_own)
         except Exception as error:
-            self.error = error
-            stop_node(self.driver, error)
+            self.stop(error)
             return
         except BaseException:  # Ctrl-C, if the loop has no signal handler
             runner.invalidate()
             self.schedule_step()
             raise
         overdue = agreement.waited_s > STUCK_S
-        self.refusing = runner.stuck != 0 and (overdue or agreement.must_wait())
+        self.refusing = runner.needed != 0 and (overdue or agreement.must_wait())
         if self.refusing or overdue:
             self.fail_waiters(
                 "has no final outcome on this node", partial(failure, "NO_LEADER", what=WAITING)
@@ -390,6 +422,9 @@ class AsyncRunner:
             self.runner.check_backlog()
         agreed = self.versions.agreed
         if agreed is not self.agreed or not agreed or time.monotonic() > self.fresh_until:
+            pieces, self.initial_state = self.initial_state, []
+            for piece in pieces:
+                self.agreement.append(piece).add_done_callback(lambda sent: sent.exception())
             self.fresh_until = time.monotonic() + VERSIONS_TTL_S
             self.chosen = {}
             agreed = self.agreed = self.versions.agree(self.node, members(self.driver))
@@ -398,6 +433,8 @@ class AsyncRunner:
         for name in (method.name, *method.formerly):
             if version := agreed.get(f"{machine}.{name}"):
                 found = key_of(machine, name, version), method.older.get(version, method)
+                if found[0] in self.runner.edited:
+                    raise failure("PROPOSED_NOTHING", what=WAITING)
                 self.chosen[machine, method] = found
                 return found
         raise RequestError(
@@ -468,7 +505,7 @@ class AsyncRunner:
             """
             if runner.machine_log is None:
                 self.step()
-            if runner.stuck or runner.number < count:
+            if runner.needed or runner.number < count:
                 return failure("NO_LEADER", what=WAITING), False, count, NOT_RUN
             # While the agreement is full, the newest commands cannot become final.
             only_settled = count > 0 and self.agreement.full
@@ -588,7 +625,7 @@ class AsyncCalls:
             timeout: float | None = None,  # noqa: ASYNC109
             **named: object,
         ) -> object:
-            decoded = method.decode_arguments(method.encode(args, named))
+            decoded = method.decode(method.encode(args, named))
             return await runner.read(method, machine, decoded, consistency, timeout)
 
         return call

@@ -15,6 +15,7 @@ This module validates such classes and encodes call arguments. `runner.py` runs 
 
 from __future__ import annotations
 
+import gc
 import inspect
 import time
 import weakref
@@ -24,11 +25,13 @@ from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import cached_property, partial
 from random import Random
 from types import MethodType
 from typing import (
     TYPE_CHECKING,
     Any,
+    ClassVar,
     Concatenate,
     Generic,
     ParamSpec,
@@ -41,14 +44,12 @@ from typing import (
 
 import msgspec
 
-from dengine._machines import serialization, shapes
-from dengine._machines.sources import note_source
+from dengine._machines import serialization, shapes, sources
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._model.types import Decode
-from dengine._values import losses, offsets
+from dengine._values import losses, models, offsets
 from dengine._values.decoders import decodable, decode_model, decoder_of, with_defaults
 from dengine._values.differences import Part, are_same
-from dengine._values.models import decode_logged_model, encode_given
 from dengine._values.records import (
     by_field,
     encode_model,
@@ -56,10 +57,9 @@ from dengine._values.records import (
     field_types,
     is_model,
     is_untyped,
-    keys_of,
     types_in,
-    within,
 )
+from dengine._values.unknown_fields import Merger, unknown_in
 from dengine.errors import ConfigError, RequestError
 
 if TYPE_CHECKING:
@@ -79,6 +79,8 @@ RecordType = (  # what `msgspec.inspect` describes with `fields`
     | msgspec.inspect.StructType
     | msgspec.inspect.TypedDictType
 )
+SHALLOW = 50  # levels of an argument that can always be saved, and of the state around a deeper one
+NO_CONTAINERS = bytes([*range(0x80), *range(0xA0, 0xDC), *range(0xE0, 0x100)])  # in MessagePack
 MASK = b"*" * 10  # what pydantic writes for a secret
 check_plain = losses.checker(Any, is_declared_only=True)
 
@@ -117,9 +119,14 @@ class Machine:
     `self.now` and `self.random`.
     """
 
+    REMOVED_FIELDS: ClassVar[Collection[str]] = ()
+    """The names of fields that your classes no longer have, and whose values may be dropped."""
+    REFUSALS_CHANGE_NOTHING: ClassVar[bool] = False
+    """Promises that commands raise `Refused` before any change, which saves undoing them."""
+
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
-        note_source(cls)
+        sources.modules[cls] = sources.read_module(cls)
 
     @property
     def now(self) -> datetime:
@@ -186,6 +193,7 @@ class Method:
     outdated = False  # True for an old version registered with `was`
     retired = False
     formerly: tuple[str, ...] = ()
+    same_effect = ""  # the hashes of the original and of an edited source, joined by "-"
     is_prepared = False
 
     def __init__(self, function: Callable[..., object], version: int = 1) -> None:
@@ -194,6 +202,17 @@ class Method:
         self.older: dict[int, Method] = {}
         self.name = function.__name__
         self.__doc__ = function.__doc__
+        self.lines = sources.lines_from(function)
+
+    @cached_property
+    def own_hash(self) -> str:
+        return sources.function_hash(self.lines)
+
+    @property
+    def source_hash(self) -> str:
+        """The hash of the source, or of the original if the edit is declared. "" if unknown."""
+        original, _, edited = self.same_effect.partition("-")
+        return original if edited == self.own_hash else self.own_hash
 
     def prepare(self) -> None:
         """Resolve the annotations and build the decoders. Raise ConfigError for a bad signature.
@@ -273,13 +292,17 @@ class Method:
         positions = map(str, range(len(declared)))
         self.shape = sorted({*positions, *self.fields, *shapes.class_fields(types)})  # announced
         self.is_strict = any(map(shapes.rejects_unknown_fields, types))
-        self.has_arrays = any(getattr(each, "array_like", False) for each in records)
+        self.has_model_defaults = any(
+            not field.is_required() for each in self.models for field in each.model_fields.values()
+        )
         self.is_untyped = any(map(is_untyped, declared))
         self.has_timestamps = any(map(offsets.may_have_datetimes, declared))
         logged = self.with_defaults(kinds) if self.defaults else self.kinds
         self.decode_arguments = decoder_of(msgspec.msgpack, logged)
         self.check_arguments = losses.checker(self.kinds)
-        self.decode_logged = decoder_of(msgspec.msgpack, logged, decode_logged_model)
+        self.decode_logged = decoder_of(msgspec.msgpack, logged, models.decode_logged_model)
+        if self.models:
+            self.decode_logged = partial(models.decode_with_unset, self.decode_logged)
         has_mutable_default = not {*map(type, self.defaults.values())} <= ATOMS
         self.decode = self.decode_unshared if has_mutable_default else self.decode_logged
 
@@ -313,26 +336,32 @@ class Method:
                 return ENCODER.encode(args)
             data, decoded = self.round_trip(args)
             self.check_arguments(tuple(args), decoded[:])
+            if self.changes and len(data.translate(None, NO_CONTAINERS)) > SHALLOW:
+                check_depth(data, decoded)
             if unknown:
-                return self.without(unknown, decoded)
-            # Log the fields that a dict omits, as a default such as uuid4 varies.
-            with ignoring(TypeError, OverflowError, ValueError):
-                if self.fields and self.pack(decoded) != data:
-                    complete, completed = self.round_trip(decoded)
-                    data = complete if are_same(decoded, completed) else data
+                data = self.without(unknown, decoded)
+            elif self.fields:  # log the fields that a dict omits, as a default such as uuid4 varies
+                with ignoring(TypeError, OverflowError, ValueError):
+                    if self.pack(decoded) != data:
+                        complete, completed = self.round_trip(decoded)
+                        data = complete if are_same(decoded, completed) else data
+            if self.has_model_defaults and shapes.UNSET not in unknown:
+                unset = {*models.unset_paths(tuple(args)), *models.unset_paths(decoded[:])}
+                data = models.with_unset(data, unset)
         except (TypeError, OverflowError, ValueError, RecursionError) as error:
             pass_interrupt(error)
             raise self.argument_error(str(error)) from None
         return data
 
-    def round_trip(self, args: Sequence[object]) -> tuple[bytes, Any]:
-        decoded = self.decode_arguments(data := self.pack(args))
+    def round_trip(self, args: Sequence[object], to_send: bool = False) -> tuple[bytes, Any]:
+        decoded = self.decode_arguments(data := self.pack(args, to_send))
         if self.has_timestamps and offsets.has_lost_offsets(tuple(args), data, decoded):
-            decoded = self.decode_arguments(data := self.pack(offsets.with_offsets(args)))
+            decoded = self.decode_arguments(data := self.pack(offsets.with_offsets(args), to_send))
         return data, decoded
 
-    def pack(self, args: Sequence[object]) -> bytes:
-        return encode_given(args, self.decode_arguments) if self.models else ENCODER.encode(args)
+    def pack(self, args: Sequence[object], to_send: bool = False) -> bytes:
+        encode = models.encode_sent if to_send else models.encode_logged
+        return encode(args, self.decode_arguments) if self.models else ENCODER.encode(args)
 
     def for_node(
         self, args: Sequence[object], named: Mapping[str, object]
@@ -341,24 +370,16 @@ class Method:
         data = self.encode(args, named)
         if not (self.models or self.has_timestamps):
             return args, named
+        if self.has_model_defaults:
+            data, _ = self.round_trip(self.bind(args, named), to_send=True)
         plain = dict(zip(self.names, DECODER.decode(data), strict=True))
         return [*plain.values()][: len(args)], {name: plain[name] for name in named}
 
-    def check_fields(self, given: Sequence[object], decoded: Sequence[object]) -> None:
-        """Raise ValueError if decoding dropped a field, such as one added by a subclass."""
-        if not self.fields:
-            return
-        if names := missing_fields(builtins(given), builtins(decoded), decoded):
-            raise ValueError(f"the annotated type has no field {min(names)}")
-
     def fields_dropped_from(self, data: bytes) -> set[str]:
-        """Return the fields of a logged call that this program's types lack."""
+        """Return the fields of a logged call that this program's types lack, as Class.field."""
         with ignoring(Exception):  # a validator may raise anything; the call itself reports that
-            decoded = self.decode_logged(data)
-            if (kept := ENCODER.encode(decoded)) != data:
-                given, kept = DECODER.decode(data), DECODER.decode(kept)
-                positions = cut_off(given, kept) if self.has_arrays else ()
-                return {*missing_fields(given, kept, decoded), *positions}
+            merger = Merger("msgpack", ENCODER.encode, self.decode_logged)
+            return merger.unknown_fields(models.split_unset(data)[0])
         return set()
 
     def without(self, unknown: Collection[str], decoded: Sequence[object]) -> bytes:
@@ -387,7 +408,8 @@ class Method:
             converted = with_defaults(
                 tuple(msgspec.convert(args, self.kinds, str_keys=True, dec_hook=decode_model))
             )
-            self.check_fields(args, converted)
+            for _, name in unknown_in((converted, [*args])) if self.fields else ():
+                raise ValueError(f"the annotated type has no field {name!s:.50}")
         except (TypeError, ValueError, RecursionError) as error:
             raise self.argument_error(str(error)) from None
         return converted
@@ -472,7 +494,9 @@ class Descriptor(Method, Generic[P, T]):
 class Command(Descriptor[P, T]):
     """A method that modifies the state. It runs on every node."""
 
-    def was(self, version: int) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    def was(
+        self, version: int, *, same_effect: str = ""
+    ) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
         """Return a decorator that registers the implementation of an older `version`.
 
         The old code is needed to replay the log, and while some nodes still run the old program.
@@ -487,6 +511,7 @@ class Command(Descriptor[P, T]):
             self.older[version] = older = Method(function, version)
             older.name = self.name
             older.outdated = True
+            older.same_effect = same_effect
             return function
 
         return add
@@ -506,6 +531,7 @@ def command(
     version: int = 1,
     formerly: str | Sequence[str] = (),
     retired: bool = False,
+    same_effect: str = "",
 ) -> Callable[[Callable[Concatenate[Any, P], T]], Command[P, T]]: ...
 def command(
     function: Callable[Concatenate[Any, P], T] | None = None,
@@ -513,23 +539,26 @@ def command(
     version: int = 1,
     formerly: str | Sequence[str] = (),
     retired: bool = False,
+    same_effect: str = "",
 ) -> Command[P, T] | Callable[[Callable[Concatenate[Any, P], T]], Command[P, T]]:
     """Mark a method of a `Machine` as a command, which modifies the state on every node.
 
-    To reject a call, raise `dengine.Refused` before modifying anything. Any other exception rolls
-    the command back.
+    To reject a call, raise `dengine.Refused`. Any exception undoes the command.
 
     Args:
         version: The version of the command, 1 by default. Increase it when the command's arguments
             or behavior change, and keep the old code under `@NAME.was(OLD_VERSION)`.
         formerly: The previous name of a renamed command, or a sequence of such names.
         retired: If true, new calls are rejected, but those that are in the log are still replayed.
+        same_effect: Declares that an edit of the method does not change what any successful call
+            does. Copy the value from the error that the edit causes.
     """
 
     def mark(given: Callable[Concatenate[Any, P], T]) -> Command[P, T]:
         method = Command(given, version)
         method.formerly = (formerly,) if isinstance(formerly, str) else tuple(formerly)
         method.retired = retired
+        method.same_effect = same_effect
         return method
 
     return mark if function is None else mark(function)
@@ -604,6 +633,20 @@ def records_in(kind: object, seen: set[int]) -> Iterator[RecordType]:
             yield from records_in(part, seen)
 
 
+def check_depth(data: bytes, decoded: Sequence[object]) -> None:
+    """Raise ValueError if a state that keeps these arguments would be too deep to be saved."""
+    with suppress(TypeError):  # its keys are not plain data
+        level = [DECODER.decode(data)]
+        for _ in range(SHALLOW):
+            if not (level := gc.get_referents(*level)):
+                return
+        nested: object = decoded[:]
+        for _ in range(SHALLOW):
+            nested = [nested]
+        if not serialization.can_save(nested):
+            raise ValueError("they are nested too deeply to be saved")
+
+
 def builtins(value: object) -> object:
     """Convert the value to dicts, lists and scalars, or return it as is if its keys prevent it."""
     try:
@@ -668,46 +711,6 @@ def changes_when_decoded(key: object) -> bool:
         return isinstance(key, (tuple, frozenset)) and any(map(changes_when_decoded, key))
     again = msgspec.convert(builtins(key), type(key), str_keys=True, dec_hook=decode_model)
     return bool(again != key and builtins(again) != builtins(key))
-
-
-def missing_fields(given: object, kept: object, decoded: object) -> set[str]:
-    """Return the fields of plain `given` that `decoded`, whose plain form is `kept`, lacks."""
-    names = {*dropped(given, kept)}
-    return names and names.difference(*map(unencoded_fields, within(decoded)))
-
-
-def cut_off(given: object, kept: object) -> Iterator[str]:
-    """Describe the items that `kept` lacks, as when a struct with `array_like` loses a field."""
-    if isinstance(given, dict) and isinstance(kept, dict):
-        for name in given.keys() & kept.keys():
-            yield from cut_off(given[name], kept[name])
-    elif isinstance(given, list) and isinstance(kept, list):
-        if len(given) > len(kept):
-            yield f"at position {len(kept)}"
-        for pair in zip(given, kept, strict=False):
-            yield from cut_off(*pair)
-
-
-def dropped(given: object, kept: object) -> Iterator[str]:
-    """Yield the names of the fields that `given` has and `kept` lacks."""
-    if isinstance(given, dict) and isinstance(kept, dict):
-        for name, value in given.items():
-            if name in kept:
-                yield from dropped(value, kept[name])
-            elif str(name).isidentifier() and all(isinstance(each, str) for each in kept):
-                yield name
-    elif isinstance(given, list) and isinstance(kept, list):
-        for pair in zip(given, kept, strict=False):
-            yield from dropped(*pair)
-
-
-def unencoded_fields(value: object) -> set[str]:
-    """Return the keys of the fields that a record has, but its encoding leaves out."""
-    kind = value.__class__
-    if not (names := (*(field_names(kind) or ()), *getattr(kind, "__private_attributes__", ()))):
-        return set()
-    encoded = by_field(kind, names, builtins(value))
-    return {keys_of(kind, name)[-1] for name in names if name not in encoded}
 
 
 def plain(value: object, checked: bool = False) -> object:

@@ -17,6 +17,7 @@ RETENTION_MS = 60_000  # how long a result is kept for retries, at most
 MAX_RESULTS = 50_000  # beyond this or the next limit, the oldest results are evicted
 MAX_RESULT_BYTES = 16 << 20
 MAX_ERROR_CHARS = 1000  # longer exception messages are truncated
+MAX_DETAIL_CHARS = 16 << 10  # and so are those of refusals that were undone
 
 ENDS_COROUTINES = StopIteration, StopAsyncIteration
 
@@ -83,7 +84,7 @@ class ResultCache:
         self.size -= len(replaced)
         self.entries[number] = at_ms, result
         if detail:
-            self.details[number] = result, detail
+            self.details[number] = result, detail[:MAX_DETAIL_CHARS]
         if (awaited := self.awaited.get(seed)) is not None:
             awaited[number] = at_ms, result
         self.size += len(result)
@@ -110,7 +111,7 @@ class ResultCache:
             return unencodable_result(error), False
         computed, detail = self.details.get(number, (b"", ""))
         if computed == result:
-            kind, value = FAILED, detail
+            kind, value = kind or FAILED, detail
         if kind == SUCCEEDED:
             return value, True
         if kind == FAILED and value.startswith(DONE):

@@ -6,6 +6,9 @@ hash through the log. If two hashes differ, both nodes replay the commands since
 checkpoint in a child process, and compare intermediate hashes until one command remains. That
 command is reported in an error message.
 
+Meanwhile, only the nodes with the most common hash serve, and the others copy their state. In a
+tie, the hash that was logged first wins. Unlike the leader, that is the same for all nodes.
+
 Nodes that run different programs are not compared, since an added attribute is enough to differ.
 """
 
@@ -74,26 +77,25 @@ class DivergenceDetector:
     """Compares this node's state with those of its peers.
 
     `send` appends an internal command to the log. `in_child(work, done)` runs `work` in a child
-    process and passes the result to `done`. `is_single_node` returns whether the node is the only
-    member.
+    process and passes the result to `done`. `is_idle` returns whether there is nothing to compare
+    with, since the node is the only member or is still catching up.
     """
 
     def __init__(
         self,
         runner: Runner,
-        node: int,
         send: Callable[[bytes, tuple[object, ...]], object],
         in_child: Callable[[Callable[[], bytes], Callable[[bytes], object]], object],
-        is_single_node: Callable[[], bool] = lambda: False,
+        is_idle: Callable[[], bool] = lambda: False,
     ) -> None:
         self.runner = runner
-        self.node = node
+        self.node = runner.node
         self.send = send
         self.in_child = in_child
-        self.is_single_node = is_single_node
+        self.is_idle = is_idle
         self.intervals: deque[Interval] = deque(maxlen=MAX_INTERVALS)
+        self.suspects: list[Interval] = []  # the one being searched, which a copy would push out
         self.states: dict[int, dict[int, Report]] = {}  # by command number, then by node
-        self.other_programs: dict[int, Announcement] = {}  # by node, once a warning has named it
         self.samples: dict[Round, dict[int, bytes]] = {}  # round -> node -> concatenated hashes
         self.searched: set[Round] = set()  # the rounds that this node has sampled
         self.reported: list[int] = []  # commands already reported as the cause
@@ -103,7 +105,7 @@ class DivergenceDetector:
 
     def checkpoint(self) -> None:
         """Start a new interval, and publish the hash of the current state."""
-        if self.is_single_node():  # there is nothing to compare with
+        if self.is_idle():
             self.intervals.clear()
             self.runner.on_command = None
             return
@@ -124,16 +126,18 @@ class DivergenceDetector:
         """Handle a STATE command, and start a search if the hashes differ."""
         program = self.runner.versions.known.get(node, {})
         self.states.setdefault(number, {})[node] = Report(hash, program)
-        self.warn_of_other_program(node, program)
+        self.count_votes(number)
         if self.differ_at(number):
             interval = self.interval_of(number)
             if interval is None:
                 report_unknown_cause(number)
             elif not self.differ_at(interval.first):  # otherwise an earlier search covered it
+                self.suspects = [interval]
                 self.search(interval.first, number)
         if len(self.states) > MAX_CHECKPOINTS:
             oldest = min(self.states)
             del self.states[oldest]
+            self.suspects = [each for each in self.suspects if each.last > oldest]
             self.searched = {each for each in self.searched if each.last > oldest}
             self.samples = {
                 each: found for each, found in self.samples.items() if each.last > oldest
@@ -141,7 +145,8 @@ class DivergenceDetector:
 
     def interval_of(self, number: int) -> Interval | None:
         """Return the interval that has this command, if it is still kept."""
-        return next((each for each in self.intervals if each.first < number <= each.last), None)
+        kept = *self.suspects, *self.intervals
+        return next((each for each in kept if each.first < number <= each.last), None)
 
     def differ_at(self, number: int) -> bool:
         """Return whether this node and another with the same program differ at a checkpoint."""
@@ -154,19 +159,17 @@ class DivergenceDetector:
             return []
         return [node for node, each in states.items() if is_same_program(each.program, own.program)]
 
-    def warn_of_other_program(self, node: int, program: Announcement) -> None:
-        versions = self.runner.versions
-        if (
-            self.other_programs.get(node) != program
-            and versions.is_announced(self.node)
-            and not is_same_program(program, versions.known[self.node])
-        ):
-            self.other_programs[node] = program
-            log.warning(
-                "node %d runs another release of the state machines, so its state is not compared "
-                "with this node's until both run the same",
-                node,
-            )
+    def count_votes(self, number: int) -> None:
+        runner = self.runner
+        members = {self.node, *runner.peers()}
+        nodes = filter(members.__contains__, self.comparable_nodes(number))
+        hashes = [self.states[number][node].hash for node in nodes]
+        if len(hashes) > 1 and number >= runner.outvoted and number > runner.copied:
+            winner = max(hashes, key=hashes.count)
+            has_won = self.states[number][self.node].hash == winner
+            runner.outvoted = 0 if has_won else runner.outvoted or number
+            has_majority = 2 * hashes.count(winner) > len(members)
+            runner.is_vote_final = has_majority or members <= self.states[number].keys()
 
     # --------------------------------------------------------------------------- finding the cause
     def search(self, first: int, last: int) -> None:
@@ -175,9 +178,7 @@ class DivergenceDetector:
         if Round(first, last, step) in self.searched:
             return
         self.searched.add(Round(first, last, step))
-        saved = (each for each in self.intervals if each.state)
-        interval = next((each for each in saved if each.first <= first and last <= each.last), None)
-        if interval is None:
+        if (interval := self.interval_of(last)) is None or not interval.state:
             return
         self.in_child(
             lambda: self.sample(interval, first, last, step),
@@ -218,8 +219,10 @@ class DivergenceDetector:
 
     def report_cause(self, other: int, number: int) -> None:
         """Report the first command of the search after which the states differ."""
-        is_first = any(each.first == number - 1 for each in self.intervals)
-        if is_first and other not in self.comparable_nodes(number - 1):
+        interval = self.interval_of(number)
+        if interval is None or (
+            interval.first == number - 1 and other not in self.comparable_nodes(number - 1)
+        ):
             report_unknown_cause(number)  # they may have differed before it
             return
         log.error(
@@ -228,15 +231,9 @@ class DivergenceDetector:
             self.node,
             other,
             number,
-            self.label_of(number),
+            label(interval.commands[number - interval.first - 1]),
             OR_DEPLOYMENT,
         )
-
-    def label_of(self, number: int) -> str:
-        interval = self.interval_of(number)
-        if interval is None:
-            return "which is no longer available"
-        return label(interval.commands[number - interval.first - 1])
 
 
 def report_unknown_cause(number: int) -> None:

@@ -3,44 +3,60 @@
 The node queues commands for the runner and does not wait for it, so a slow command delays later
 commands but never a heartbeat.
 
-- A command that raises Refused must not have changed anything, so it needs no rollback.
-- Any other exception rolls the state back, by loading the last saved state and replaying the
-  commands since then.
+- An exception rolls the state back, by loading the last saved state and replaying the commands
+  since then. So does Refused, unless a member's program has promised that it changes nothing.
 - No outcome is reported until the log records it (see verdicts.py). Later commands keep running
   meanwhile, and run again if the log records another outcome than this node's.
-- If the program lacks a command or cannot decode its arguments, the node stops with an error.
+- If the program lacks a command, has edited it or cannot decode its arguments, the node stops.
 """
 
 from __future__ import annotations
 
 import decimal
 import logging
+import math
 import threading
 import time
+import traceback
 from collections import deque
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from dengine._core.calls.machine_loop import (
     SLOW_S,
     CommandContext,
     StopReason,
+    is_internal,
     look_ahead,
     settled_number,
 )
 from dengine._core.calls.machines import build_command
 from dengine._machines.base import ENCODER, Machine
-from dengine._machines.command_results import Outcome, describe, for_caller, without_arguments
+from dengine._machines.command_results import (
+    Outcome,
+    describe,
+    for_caller,
+    message_of,
+    without_arguments,
+)
 from dengine._machines.state import (
     KEEP_OLD_CODE,
     MachineSet,
-    SavedState,
     deterministic,
     ignore,
     label,
+    machine_of,
     stored_label,
 )
-from dengine._machines.verdicts import OUTCOMES, StateAfter, Verdicts
+from dengine._machines.verdicts import (
+    Raised,
+    StateAfter,
+    Transfer,
+    Verdicts,
+    outcomes_record,
+    pieces_of,
+)
+from dengine._machines.versions import ANNOUNCE
 from dengine._model.interrupts import pass_interrupt
 from dengine._system import fork
 from dengine.errors import Error, FormatError, Refused, RequestError
@@ -55,6 +71,8 @@ COMPARE_MS = 60_000  # nodes compare their states this often, by command timesta
 COMPARE_BYTES = 16 << 20  # and after this many bytes of commands
 MAX_OUTCOMES = 50_000  # commands in one record
 BATCH = 64  # commands taken from the log at a time
+LOADS_PER_SAVE = 5  # about what saving a state costs
+UNDO_SHARE = 0.1  # of its time, which a node may spend on undoing refusals without a warning
 MAX_UNTIL_S = 1e9  # the compiled loop takes a deadline in nanoseconds, and no infinity
 
 log = logging.getLogger("dengine.machines")
@@ -97,12 +115,14 @@ class Runner(MachineSet):
         self.failed: dict[int, Error | None] = {}  # commands that replays skip -> cached error
         self.verdicts = Verdicts(0)
         self.settled = 0  # this node's outcomes match the log's up to here
-        # Commands that raised here and have no verdict yet -> whether they raised Refused.
-        self.undecided: dict[int, bool] = {}
+        self.undecided: dict[int, Raised] = {}  # commands that raised here, without a verdict yet
         self.errors: dict[int, str] = {}  # the exception of each undecided command
         self.missing = 0  # the number of a command that the program lacks, or 0
-        self.missing_key = ""  # and its key
-        self.peers: Callable[[], list[int]] = list  # returns the other members' IDs
+        self.missing_key = b""  # and its key
+        self.outvoted = 0  # the checkpoint at which the state lost a comparison; see divergence.py
+        self.is_vote_final = False  # no further report can change that
+        self.copied = 0  # comparisons up to this command are of a state that it has replaced
+        self.durable = -1  # the last command in the state with which the node has started
         self.held: deque[tuple[int, Outcome]] = deque()  # with their command numbers
         self.changed: set[bytes] = set()  # keys whose code no longer repeats a logged refusal
         self.unreplayable = 0  # the last command that caused a ReplayError
@@ -110,7 +130,10 @@ class Runner(MachineSet):
         self.base: Save | None = None  # the log's saved state
         self.saves: list[Save] = []  # the oldest and newest states that have not replaced it yet
         self.saved_bytes = SAVED_BYTES
-        self.save_through = 0  # the state after this command must be saved as soon as it may be
+        self.loads_per_save = LOADS_PER_SAVE
+        self.replay_s = 0.0  # time that rollbacks have spent on replays since the last save
+        self.load_s = 0.0  # and that the last one took to load the state
+        self.undo_due = 0.0  # monotonic time by which undoing is within UNDO_SHARE again
         self.saving = False  # a child process is saving the state
         self.child: fork.Child | None = None
         self.finished_saves: list[SaveResult] = []  # appended to by another thread
@@ -121,6 +144,14 @@ class Runner(MachineSet):
     @deterministic
     def restart(self, machine_log: MachineLog) -> None:
         """Load the log's saved state, and prepare to run all commands after it."""
+        self.verdicts = Verdicts(machine_log.state_number)
+        look_ahead(machine_log, self.verdicts)
+        self.verdicts.new = []
+        if self.durable < 0:
+            if (own := self.verdicts.received) is not None and own.sender in (0, self.node):
+                adopt(own, machine_log)  # the commands before it may have run with other code
+                self.verdicts.forget(own.number)
+            self.durable = machine_log.state_number
         self.batch = machine_log.replay()
         self.position = 0
         if self.base is None or self.base.state is not machine_log.state:
@@ -135,14 +166,11 @@ class Runner(MachineSet):
         self.held = deque()
         self.saves = []
         self.missing = 0
-        self.missing_key = ""
+        self.missing_key = b""
         for results in self.cache.awaited.copy().values():
             results.clear()  # the log may record other outcomes
         self.resets += 1
         self.on_command = None
-        self.verdicts = Verdicts(machine_log.state_number)
-        look_ahead(machine_log, self.verdicts)
-        self.verdicts.new = []
         self.machine_log = machine_log
 
     def restore(self, save: Save) -> None:
@@ -177,6 +205,11 @@ class Runner(MachineSet):
         return first if first <= confirmed else 0
 
     @property
+    def needed(self) -> int:
+        """The command that the runner can only get past with another node's state, or 0."""
+        return self.stuck or self.outvoted
+
+    @property
     def last_run(self) -> int:
         """The last command that has an outcome on this node, which a missing one has not."""
         return self.number - 1 if self.missing else self.number
@@ -206,10 +239,7 @@ class Runner(MachineSet):
             self.restart(machine_log)
         self.read_verdicts(machine_log)  # the commands may have taken long
         self.compact()
-        is_save_due = (
-            machine_log.size > max(self.saved_bytes, 2 * len(machine_log.state))
-            or machine_log.state_number < self.save_through <= self.number
-        )
+        is_save_due = machine_log.size > max(self.saved_bytes, 2 * len(machine_log.state))
         if is_save_due and not (self.saving or self.saves) and time.monotonic() > self.next_save_at:
             self.save()
         return (
@@ -259,17 +289,22 @@ class Runner(MachineSet):
     def finish_command(self, command: bytes, raised: bool, awaited: Container[int]) -> None:
         """Handle the current command, which the compiled loop did not run, or `raised` there."""
         number = self.number
-        verdict = self.verdicts.failed.get(self.number)
+        verdict = self.verdicts.failed.get(number)
+        recorded = None if verdict is None else verdict.raised
         key, _, _ = self.context.enter(command)
         value: Any = self.context.error
         self.context.error = None
-        skipped = verdict is not None and (
-            not verdict.refused or key in self.changed or key not in self.handlers
-        )
+        if recorded is Raised.UNDONE:  # only its caller needs it to run, for the message
+            is_awaited = number in awaited or self.context.seed in self.cache.awaited
+            skipped = not is_awaited or key not in self.handlers
+        elif recorded is Raised.REFUSED:
+            skipped = key in self.changed or not (key in self.handlers or key in self.edited)
+        else:
+            skipped = recorded is Raised.FAILED
         if key not in self.handlers and not skipped:
             self.missing = number
-            self.missing_key = key.decode()
-            self.undecided[number] = False
+            self.missing_key = key
+            self.undecided[number] = Raised.FAILED
             self.failed[number] = None
             return
         ok = False
@@ -279,30 +314,43 @@ class Runner(MachineSet):
             except BaseException as error:
                 value = error
         refused = not (ok or skipped) and isinstance(value, Refused)
-        if verdict is not None and not refused:
+        ended = recorded
+        if recorded is not None and not refused:
             if not skipped:  # the log records a refusal, but the code changed
                 if ok:
                     self.undo(command)
                 else:
                     self.handle_exception(command, value)
                 self.changed.add(key)
-            value, ok = self.fail(command, verdict.refused, "failed on the other nodes"), False
+            refusal = recorded is not Raised.FAILED
+            value, ok = self.fail(command, refusal, "failed on the other nodes"), False
         elif not ok:
             description = describe(value)
+            ended = recorded or (self.kind_of_refusal(key, command) if refused else Raised.FAILED)
             if not refused:
                 value = self.handle_exception(command, value)
-            if verdict is None and settled_number(command) is not None:
-                self.undecided[number] = refused
+            elif ended is Raised.UNDONE:
+                self.undo_refusal(command, value)
+            if recorded is None and settled_number(command) is not None:
+                self.undecided[number] = ended
                 self.errors[number] = description
+        is_kept = ok or (refused and ended is Raised.REFUSED)
         if self.on_command is not None:
-            self.on_command(command if ok or refused else b"")
+            self.on_command(command if is_kept else b"")
         if number in awaited and b"/" in key:  # internal commands have no version and no result
             self.held.append((number, for_caller(value, ok)))
         del value  # an exception would form a cycle with this frame
         if self.count(command):
             self.checkpoint()
-        if not (ok or refused or skipped) and (state := self.try_dump()) is not None:
-            self.add_current_state(state)  # so that the next rollback has little to replay
+        if not (is_kept or skipped) and self.replay_s >= self.loads_per_save * self.load_s:
+            self.replay_s = 0.0
+            if (state := self.try_dump()) is not None:
+                self.add_current_state(state)  # so that the next rollback has little to replay
+
+    def kind_of_refusal(self, key: bytes, command: bytes) -> Raised:
+        """Before cluster version 3, the log recorded no outcomes, and no refusal was undone."""
+        undoes = self.versions.undoes_refusals(machine_of(key), self.peers())
+        return Raised.UNDONE if undoes and settled_number(command) is not None else Raised.REFUSED
 
     def warn_slow(self) -> None:
         log.warning(
@@ -334,23 +382,21 @@ class Runner(MachineSet):
         while self.verdicts.new:
             number = self.verdicts.new.pop()
             self.errors.pop(number, None)
-            differs = self.undecided.pop(number, None) != self.verdicts.failed[number].refused
+            differs = self.undecided.pop(number, None) != self.verdicts.failed[number].raised
             if (differs and number <= self.number) or number == self.missing:
                 self.restart(machine_log)
-        self.settled = min(self.verdicts.confirmed, next(iter(self.undecided), self.number + 1) - 1)
+        if not self.outvoted:
+            decided = next(iter(self.undecided), self.number + 1) - 1
+            self.settled = min(self.verdicts.confirmed, decided)
         received = self.verdicts.received
-        if received is not None and self.stuck and received.number >= self.stuck:
-            self.continue_from(received, machine_log)
-
-    def continue_from(self, received: StateAfter, machine_log: MachineLog) -> None:
-        """Get past the command that blocks the runner, with the state of another node."""
-        announced = SavedState.decode(received.state).announcements
-        if any(self.missing_key in announced.get(node, ()) for node in self.peers()):
-            raise self.replay_error()  # peers still have it, so this program is outdated
-        log.warning("%s; continuing from the state of another node", self.mismatch())
-        machine_log.take(max(0, received.number - machine_log.taken))
-        machine_log.checkpoint(received.number, received.state)
-        self.restart(machine_log)
+        # If it can, it first runs the commands, as they continue the search for the cause.
+        reached = self.verdicts.read if self.stuck else self.number
+        if received is not None and 0 < self.needed <= received.number <= reached:
+            log.warning("%s; continuing from the state of another node", self.mismatch())
+            adopt(received, machine_log)
+            self.outvoted = 0
+            self.copied = self.verdicts.read
+            self.restart(machine_log)
 
     def outcomes(self, may_fail: Callable[[int], bool] = bool) -> bytes | None:
         """Return a record of the outcomes after `settled`, or None if there are none.
@@ -358,28 +404,44 @@ class Runner(MachineSet):
         It ends before a command that failed, unless `may_fail` accepts that command's number.
         """
         last = min(self.last_run, self.settled + MAX_OUTCOMES)
-        for number, refused in self.undecided.items():
-            if not (refused or may_fail(number)):
+        for number, raised in self.undecided.items():
+            if raised is Raised.FAILED and not may_fail(number):
                 last = min(last, number - 1)
                 break
-        args = ENCODER.encode((self.settled + 1, last, *by_kind(self.undecided, last)))
-        return build_command(OUTCOMES, args, settled=0) if last > self.settled else None
+        return (
+            outcomes_record(self.settled + 1, last, self.undecided) if last > self.settled else None
+        )
 
     def mismatch(self) -> str:
-        """Describe why the runner is stuck."""
+        """Describe why the runner needs another node's state."""
         assert self.machine_log is not None
+        if not self.stuck:
+            return f"the state machines differ from those of other nodes at command {self.outvoted}"
         if self.stuck == self.missing:
-            return f"the log contains the command {self.missing_key}, which this program lacks"
+            key = self.missing_key.decode()
+            lacks = f"the log contains the command {key}, which this program lacks"
+            return self.edited.get(self.missing_key, lacks).partition(";")[0]
         command = self.machine_log.replay()[self.stuck - self.machine_log.state_number - 1]
         return (
             f"the command {label(command)} has succeeded according to the log, but this "
             f"program raises {self.errors[self.stuck]}"
         )
 
+    def is_outdated(self) -> bool:
+        """Return whether the peers still run the blocking command in a form that this one lacks."""
+        latest = self.versions.known | self.verdicts.announced
+        announced = [latest[node] for node in self.peers() if node in latest]
+        if self.missing_key in self.edited:
+            return self.missing_key.decode() in self.versions.differing(announced)
+        is_lacking = self.stuck == self.missing
+        return is_lacking and any(self.missing_key.decode() in each for each in announced)
+
     def replay_error(self) -> FormatError:
         """Return the error that stops a stuck node."""
         advice = KEEP_OLD_CODE
         if self.stuck == self.missing:
+            if self.missing_key in self.edited:
+                return FormatError(self.edited[self.missing_key])
             advice = (
                 "run a version that has it, or keep it with formerly=, retired=True or "
                 "@NAME.was(VERSION); to roll back, first take a snapshot with the newest release "
@@ -410,7 +472,21 @@ class Runner(MachineSet):
         log.error("%s failed and was rolled back", label(command), exc_info=error)
         return self.fail(command, False, f"failed with {describe(error)}")
 
-    def fail(self, command: bytes, refused: bool, how: str) -> Error:
+    def undo_refusal(self, command: bytes, error: Refused) -> None:
+        started = time.monotonic()
+        self.undo(command)
+        self.fail(command, True, detail=message_of(error))
+        now = time.monotonic()
+        self.undo_due = max(self.undo_due, started) + (now - started) / UNDO_SHARE
+        if now + SLOW_S / UNDO_SHARE < self.undo_due < math.inf:
+            self.undo_due = math.inf
+            log.warning(
+                "over a tenth of the time goes to undoing refused commands, such as %s; if they "
+                "raise Refused before any change, give the class REFUSALS_CHANGE_NOTHING = True",
+                label(command),
+            )
+
+    def fail(self, command: bytes, refused: bool, how: str = "", detail: str = "") -> Error:
         """Exclude the current command from replays, and return the error for its caller."""
         self.failed[self.number] = None
         # These messages, including `how`, are stored in the ResultCache and must not change.
@@ -427,7 +503,7 @@ class Runner(MachineSet):
             brief = error
             if not refused and settled_number(command) is not None:  # some nodes never run it
                 brief = RequestError(f"the command {name} failed: nothing was changed")
-            self.remember(brief, ok=False, detail="" if brief is error else str(error))
+            self.remember(brief, ok=False, detail=detail if brief is error else str(error))
             self.failed[self.number] = brief
         return type(error)(without_arguments(str(error)))
 
@@ -446,7 +522,9 @@ class Runner(MachineSet):
         assert self.base is not None
         *_, save = (each for each in (self.base, *self.saves) if each.number <= number)
         self.machine_log = None  # if this is interrupted, the next `run` restarts
+        started = time.monotonic()
         self.restore(save)
+        loaded = time.monotonic()
         first, base = save.number, machine_log.state_number
         commands = machine_log.replay()[first - base : number - base]
         for current, command in enumerate(commands, first + 1):
@@ -462,6 +540,8 @@ class Runner(MachineSet):
             if self.count(command):
                 self.reset_checkpoint()
         context.number = number
+        self.load_s = loaded - started
+        self.replay_s += time.monotonic() - loaded
         self.machine_log = machine_log
 
     def at_settled(self, read: Callable[[], T]) -> T:
@@ -533,19 +613,32 @@ class Runner(MachineSet):
         """Replace queued commands by a saved state, once all outcomes in that state are final."""
         while self.saves and (number := self.saves[0].number) <= self.settled:
             assert self.machine_log is not None
-            if self.keeps_commands():
-                if not self.has_backlog():
-                    return
-                self.downgrade.give_up(self.peers())
-            self.downgrade.forget()
             self.base = self.saves.pop(0)
             self.machine_log.checkpoint(number, self.base.state)
             self.failed = {each: error for each, error in self.failed.items() if each > number}
             self.verdicts.forget(number)
 
-    def keeps_commands(self) -> bool:
-        """Return whether this program's state must not replace the saved one (see downgrade.py)."""
-        return bool(self.downgrade.lost and self.downgrade.parts_in_use(self.peers()))
+    def pieces(self, sender: int = 0) -> Iterator[bytes]:
+        """Return the commands that log the state as of the last final outcome."""
+        transfer = Transfer(sender, self.settled, self.verdicts.read)
+        return pieces_of(transfer, self.at_settled(self.dump))
+
+    def announcement(self) -> bytes:
+        return build_command(ANNOUNCE, ENCODER.encode((self.node, self.versions.announcement())))
+
+    def has_new_commands(self, machine_log: MachineLog) -> bool:
+        """Return whether the next start would have to run any of the application's commands."""
+        is_saved_anew = machine_log.state_number > self.durable
+        return is_saved_anew or not all(map(is_internal, machine_log.replay()))
+
+    def pieces_for_next_start(self) -> Iterable[bytes]:
+        """Like `pieces`, but log a failure. The next start then runs the commands again."""
+        try:
+            return self.pieces()
+        except (Exception, SystemExit) as error:  # raised by the application's `save`
+            pass_interrupt(error)
+            self.report_save_error(traceback.format_exc())
+            return ()
 
     @property
     def saved_size(self) -> int:
@@ -566,9 +659,8 @@ class Runner(MachineSet):
             )
 
 
-def by_kind(raised: dict[int, bool], last: int) -> tuple[list[int], list[int]]:
-    """Split the commands up to `last` into the refused and the failed ones."""
-    return (
-        [number for number, refused in raised.items() if refused and number <= last],
-        [number for number, refused in raised.items() if not refused and number <= last],
-    )
+def adopt(state: StateAfter, machine_log: MachineLog) -> None:
+    """Replace the commands up to a state that the log contains, unless they are gone already."""
+    if state.number >= machine_log.state_number:
+        machine_log.take(max(0, state.number - machine_log.taken))
+        machine_log.checkpoint(state.number, state.state)

@@ -14,7 +14,7 @@ import re
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from contextvars import ContextVar
 from copy import copy as shallow_copy
 from datetime import date, datetime, time, timedelta, timezone
@@ -32,6 +32,8 @@ from uuid import UUID
 import msgspec
 
 from dengine._digest import blake2b
+from dengine._model.interrupts import ignoring
+from dengine._values.differences import are_equal
 from dengine._values.records import is_model, is_table
 
 if TYPE_CHECKING:
@@ -40,9 +42,11 @@ if TYPE_CHECKING:
 
 Values = dict[str, Any]  # the saved fields of a record, by name
 MakeDefault = Callable[[Values], object]  # makes a field's default from the other fields
+# By class, whether each field is at its default in all records. "" stands for the machine itself.
+Defaults = dict[str, dict[str, bool]]
 
 log = logging.getLogger("dengine.machines")
-dropped_fields: ContextVar[set[str] | None] = ContextVar("dropped_fields", default=None)
+reading: ContextVar[Reading | None] = ContextVar("reading", default=None)
 
 PROTOCOL = 5
 DIGEST = 8  # size of the leading hash, which is equal for equal data even if the pickles differ
@@ -84,6 +88,35 @@ SAVE_ERRORS = (TypeError, ValueError, KeyError, AttributeError, RecursionError, 
 TEXT = (PurePath, IPv4Address, IPv4Network, IPv6Address, IPv6Network)
 SCRIPTS = ("__main__", "__mp_main__")  # the second is the script in a child of multiprocessing
 PYDANTIC_TYPES = ("pydantic.types", "pydantic.networks")  # such as ByteSize and NameEmail
+
+
+@dataclasses.dataclass
+class Reading:
+    """What the writer of a state has noted, and what the program that loads it finds."""
+
+    defaults: Defaults
+    lacking: set[str] = dataclasses.field(default_factory=set)  # Class.field, if it has a value
+    added: set[str] = dataclasses.field(default_factory=set)  # attributes that were not saved
+    gone: dict[type, set[str]] = dataclasses.field(default_factory=dict)  # see `gone_from`
+
+    def gone_from(self, kind: type) -> set[str]:
+        """Return the fields that the writer's class had, and this one lacks."""
+        if kind not in self.gone:
+            fields = self.defaults.get(full_name(kind), {})
+            self.gone[kind] = gone = fields.keys() - (field_names(kind) or ())
+            self.lacking |= {f"{kind.__name__}.{name}" for name in gone if not fields[name]}
+        return self.gone[kind]
+
+
+class Unknown:
+    """Stands in for a class that the program lacks, in case that only dropped values need it."""
+
+    def __init__(self, *_: object) -> None:
+        pass
+
+
+def full_name(kind: type) -> str:
+    return f"{kind.__module__}.{kind.__qualname__}"
 
 
 @cache
@@ -181,8 +214,14 @@ def warn_once(kind: type, error: str) -> None:
 def restore(kind: type, values: Values) -> Any:
     """Build an object without running its initializer. Missing fields get their defaults."""
     names = field_names(kind)
+    if kind is Unknown:
+        return Unknown()
     if names is None:
         raise TypeError(f"{kind} has no fields")
+    if (found := reading.get()) and (gone := found.gone_from(kind)):
+        values = {name: each for name, each in values.items() if name not in gone}
+        if MODEL in values:
+            values[MODEL] = values[MODEL][0] - gone, *values[MODEL][1:]
     saved, values = values, dict(values)
     unset = [name for name in values.pop(UNSET, ()) if name in names and name not in values]
     values |= dict.fromkeys(unset)
@@ -198,33 +237,41 @@ def restore(kind: type, values: Values) -> Any:
             delattr(instance, name)
         else:
             object.__delattr__(instance, name)  # also if it is frozen
-    note_dropped_fields(instance, saved)
+    if found:
+        found.lacking.update(f"{kind.__name__}.{name}" for name in dropped_fields(instance, saved))
     return instance
 
 
-@contextmanager
-def collecting_dropped_fields() -> Iterator[set[str]]:
-    """Collect, as Class.field, the saved fields for which the loaded objects have no place."""
-    found: set[str] = set()
-    token = dropped_fields.set(found)
-    try:
-        yield found
-    finally:
-        dropped_fields.reset(token)
-
-
-def note_dropped_fields(instance: object, saved: Values) -> None:
+def dropped_fields(instance: object, saved: Values) -> set[str]:
+    """Return the saved values for which an object has no place."""
     kind: type = type(instance)
-    names = saved.keys() - (field_names(kind) or ())
-    if not names or (found := dropped_fields.get()) is None:
-        return
+    if not (names := saved.keys() - (field_names(kind) or ())):
+        return names
     if MODEL in names:
         _given, extra, private = saved[MODEL]
         names.update(extra or (), private or ())
     for place in ("__dict__", "__pydantic_extra__", "__pydantic_private__"):
         names.difference_update(getattr(instance, place, None) or ())
-    names.difference_update((MODEL, UNSET), field_names(kind) or ())
-    found.update(f"{kind.__name__}.{name}" for name in names)
+    return names.difference((MODEL, UNSET), field_names(kind) or ())
+
+
+def defaults_in(kind: type, values: Values) -> Values:
+    """Return what each field of a record would be if it had not been saved."""
+    defaults = {}
+    for name in field_names(kind) or ():
+        with ignoring(Exception):  # it has no default, or a factory or setter raises
+            others = {key: each for key, each in values.items() if key != name}
+            defaults[name] = getattr(restore(kind, others), name)
+    return defaults
+
+
+def equal_in(values: Values, others: Values) -> Values:
+    """Return those of the `others` that `values` has too."""
+    return {
+        name: other
+        for name, other in others.items()
+        if type(value := values.get(name)) is type(other) and are_equal(value, other)
+    }
 
 
 def is_dataclass_or_attrs(kind: type) -> bool:
@@ -350,6 +397,7 @@ class ByName(pickle.Pickler):
     """Pickles fields by name, so that a later version of the program can add fields."""
 
     build = staticmethod(record)
+    unused: dict[type, Values] | None = None  # collects the defaults that all records have
 
     def reducer_override(self, value: Any) -> Any:
         kind: type = type(value)
@@ -374,6 +422,8 @@ class ByName(pickle.Pickler):
         values |= getattr(value, "__dict__", {})
         values.pop("__orig_class__", None)  # left by a call such as Box[int](1)
         values.pop("_sa_instance_state", None)  # a row's link to its session
+        if self.unused is not None and (defaults := self.unused.get(kind)) != {}:
+            self.unused[kind] = equal_in(values, defaults or defaults_in(kind, values))
         return self.build, (kind, values)
 
 
@@ -501,6 +551,7 @@ class Restricted(pickle.Unpickler):
     def __init__(self, stream: io.BytesIO, machine_module: str = "") -> None:
         super().__init__(stream)
         self.machine_module = machine_module
+        self.unknown: list[str] = []  # the classes that are not plain data of this program
 
     def find_class(self, module: str, name: str) -> object:
         if module.startswith("dengine.") and name == record.__name__:
@@ -511,7 +562,8 @@ class Restricted(pickle.Unpickler):
                 found = getattr(found, part, None)
             if found is re.compile or (isinstance(found, type) and is_plain(found)):
                 return found
-        raise TypeError(f"the saved state needs the class {module}.{name}")
+        self.unknown.append(f"{module}.{name}")
+        return Unknown
 
 
 class KeyRecorder(Restricted):
@@ -572,18 +624,21 @@ class CycleError(Exception):
     """The data refers to itself, or is nested very deeply."""
 
 
-def dump_linked(attributes: dict[str, object], out: io.BytesIO) -> None:
+def dump_linked(attributes: Values, out: io.BytesIO, unused: dict[type, Values] | None) -> None:
     """Write data with cycles, and read it back, since a half-built record can lose fields."""
     out.write(digest := digest_of(attributes, with_cycles=True))
     with suppress(*SAVE_ERRORS):
-        Linked(out, PROTOCOL).dump(attributes)
+        (pickler := Linked(out, PROTOCOL)).unused = unused
+        pickler.dump(attributes)
         data = out.getvalue()
         if digest_of(loads(data), with_cycles=True) == digest and not loses_ordered_keys(data):
             return
     raise TypeError("the attributes cannot be saved: they have a cycle that cannot be restored")
 
 
-def dumps(attributes: dict[str, object], initial: frozenset[str] = frozenset()) -> bytes:
+def dumps(
+    attributes: Values, initial: Collection[str] = (), unused: dict[type, Values] | None = None
+) -> bytes:
     """Serialize the attributes. Raise TypeError, naming the attribute, if one is not plain data.
 
     The `initial` names that have been deleted follow in a second pickle, which 0.3 ignores.
@@ -591,21 +646,52 @@ def dumps(attributes: dict[str, object], initial: frozenset[str] = frozenset()) 
     out = io.BytesIO()
     with suppress(CycleError):
         out.write(digest_of(attributes, with_cycles=False))
-        ByName(out, PROTOCOL).dump(attributes)
+        (pickler := ByName(out, PROTOCOL)).unused = unused
+        pickler.dump(attributes)
     if not out.tell():
-        dump_linked(attributes, out)
-    if deleted := initial - attributes.keys():
+        dump_linked(attributes, out, unused)
+    if deleted := {*initial} - attributes.keys():
         out.write(DELETED + pickle.dumps(sorted(deleted), PROTOCOL))
     return out.getvalue()
 
 
-def loads(data: bytes, initial: bytes = b"", machine_module: str = "") -> dict[str, object]:
+def dumps_with_defaults(attributes: Values, initial: Values) -> tuple[bytes, Defaults]:
+    """Also note the fields and attributes that another program can drop without a loss."""
+    unused: dict[type, Values] = {}
+    data = dumps(attributes, initial, unused)
+    defaults = {
+        full_name(kind): {name: name in found for name in field_names(kind) or ()}
+        for kind, found in unused.items()
+    }
+    return data, defaults | {"": dict.fromkeys(equal_in(attributes, initial), True)}
+
+
+def can_save(value: object) -> bool:
+    with suppress(*SAVE_ERRORS):
+        return bool(dumps({"": value}))
+    return False
+
+
+def loads(data: bytes, initial: bytes = b"", machine_module: str = "") -> Values:
     """Return the saved attributes, and those of `initial` that were neither saved nor deleted."""
     attributes = loads(initial) if initial else {}
     stream = io.BytesIO(data)
     stream.seek(DIGEST)
-    attributes |= Restricted(stream, machine_module).load()
+    unpickler = Restricted(stream, machine_module)
+    found = reading.get() if initial else None
+    try:
+        saved: Values = unpickler.load()
+        for name in found.defaults.get("", {}).keys() - attributes if found else ():
+            saved.pop(name, None)
+        if unpickler.unknown:
+            digest_of(saved, with_cycles=True)  # raises if a value still needs one
+    except SAVE_ERRORS:
+        if unpickler.unknown:
+            raise TypeError(f"the saved state needs the class {unpickler.unknown[0]}") from None
+        raise
     if stream.read(len(DELETED)) == DELETED:
         for name in Restricted(stream).load():
             attributes.pop(name, None)
-    return attributes
+    if found:
+        found.added = attributes.keys() - saved
+    return attributes | saved

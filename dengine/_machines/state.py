@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import decimal
 import logging
+import os
 import sys
 import time
 import traceback
@@ -18,21 +19,29 @@ from reprlib import repr as shortened
 from typing import Any, NamedTuple, TypeVar, cast
 
 from dengine._core.calls.machine_loop import CommandContext
+from dengine._digest import blake2b
 from dengine._machines import serialization
 from dengine._machines.base import DECODER, ENCODER, Machine, Method, attachment, methods
 from dengine._machines.command_results import MAX_ERROR_CHARS, Entry, ResultCache, Typed, describe
-from dengine._machines.downgrade import Downgrade
-from dengine._machines.sources import source_hash
+from dengine._machines.shapes import lacking
 from dengine._machines.verdicts import CONFIRM, OUTCOMES, PIECE, REQUEST, VOTE
-from dengine._machines.versions import ANNOUNCE, Announcement, Versions, runnable_commands
+from dengine._machines.versions import (
+    ANNOUNCE,
+    HASH,
+    INITIAL,
+    Announcement,
+    Versions,
+    runnable_commands,
+)
 from dengine._model.interrupts import pass_interrupt
 from dengine.errors import ConfigError, FormatError, Refused, RequestError
 
 QUICK_BYTES = 1 << 20  # a loaded state below this size is assumed to be quick to save
 SAVE_RETRY_S = 10.0  # delay after a failed save
-MAX_DROPPED_FIELDS = 1000  # that get a warning; the extra fields of a model can have any name
 FORMAT = 1  # of `SavedState`
 UNUSED = b"\0initial"  # follows an automatically saved initial state; `Machine.load` ignores it
+NOTES = "\0notes"  # they are saved like an unused machine, which 0.9 ignores, and are not compared
+REMOVED_FIELDS = "DENGINE_REMOVED_FIELDS"
 
 # The keys of internal commands start with @, so they cannot collide with those of user commands.
 STATE = b"@state"  # node, command number, hash of the state after that command
@@ -72,6 +81,13 @@ def deterministic(method: F) -> F:
     return cast(F, call)
 
 
+class Notes(NamedTuple):
+    """Tells a program that lacks a machine or a field whether it would lose anything."""
+
+    unused: list[str]  # machines in their initial state
+    defaults: dict[str, serialization.Defaults]  # by machine
+
+
 class SavedState(NamedTuple):
     """A MachineSet as it is saved: a MessagePack array of these fields."""
 
@@ -88,32 +104,14 @@ class SavedState(NamedTuple):
         """Decode the result of `MachineSet.dump`. b"" is the state before the first command."""
         return cls(*DECODER.decode(data)) if data else cls(FORMAT, 0, 0, 0, [], {}, {})
 
+    def notes(self) -> Notes:
+        data = self.machines.get(NOTES)
+        return Notes(*DECODER.decode(data.removesuffix(UNUSED))) if data else Notes([], {})
+
     def machines_in_use(self) -> set[str]:
         """Return the names of the machines that a program needs in order to load this state."""
-        return {name for name, data in self.machines.items() if not data.endswith(UNUSED)}
-
-
-class DroppedFields:
-    """Warns once for each field that another release has stored, and this program lacks."""
-
-    def __init__(self) -> None:
-        self.reported: set[tuple[str, str]] = set()
-
-    def decode(self, machine: str, method: Method, data: bytes) -> Sequence[object]:
-        """Decode the arguments of a logged command."""
-        for field in method.fields_dropped_from(data):
-            self.warn(field, f"logged calls of {machine}.{method.name}")
-        return method.decode(data)
-
-    def warn(self, field: str, place: str) -> None:
-        if (field, place) not in self.reported and len(self.reported) < MAX_DROPPED_FIELDS:
-            self.reported.add((field, place))
-            log.warning(
-                "this program lacks the field %s, and drops it from %s; unless you removed it on "
-                "purpose, return to the release that has it",
-                field,
-                place,
-            )
+        used = {name for name, data in self.machines.items() if not data.endswith(UNUSED)}
+        return used.difference(self.notes().unused)
 
 
 class MachineSet:
@@ -129,39 +127,102 @@ class MachineSet:
             raise ConfigError(
                 "the same machine object is registered under two names; create one object per name"
             )
+        self.initial_values = {  # of the machines that are saved automatically
+            name: serialization.loads(self.initial[name])
+            for name, machine in machines.items()
+            if type(machine).save is Machine.save
+        }
         for machine in machines.values():
             attachment(machine).context = self.context
-        self.dropped = DroppedFields()
-        self.handlers: dict[bytes, tuple[Handler, DecodeArguments]] = {}  # by command key
-        self.add_handlers(check_fields=True)
+        self.node = 0  # this node's ID
+        self.peers: Callable[[], list[int]] = list  # returns the other members' IDs
         self.decimal_context = decimal.getcontext().copy()
         self.decimal_settings: object = decimal_settings(self.decimal_context)  # None: changed
         self.cache = ResultCache()
-        sources = {name: source_hash(type(machine)) for name, machine in machines.items()}
-        self.versions = Versions(self.methods, sources)
-        self.downgrade = Downgrade(self.versions, self.context)
-        self.handlers[ANNOUNCE] = self.downgrade.record, DECODER.decode
+        hashes = {name: self.initial_hashes(name) for name in machines}
+        self.versions = Versions(machines, self.methods, hashes)
+        self.unsaved: dict[str, list[str]] = {}  # by machine, the keys of initial values in use
+        self.handlers: dict[bytes, tuple[Handler, DecodeArguments]] = {}  # by command key
+        self.edited: dict[bytes, str] = {}  # commands that must not run -> why; see `edits`
+        self.basis: object = None  # what the last two were derived from
+        self.follow_announcements()
         self.ignore_internal_commands()
+        self.handlers[ANNOUNCE] = self.record, DECODER.decode
         self.quick = True  # whether the state can be saved without forking
         self.save_error = ""  # why the last save failed; empty after a success
         self.next_save_at = 0.0  # monotonic time before which a save is not retried
-        self.check_refusals = sys.flags.dev_mode  # verify that refused commands change nothing
+        # In development mode, verify the promise that refused commands change nothing.
+        self.check_refusals = sys.flags.dev_mode and len(self.versions.undoing) < len(machines)
+
+    def initial_hashes(self, name: str) -> dict[str, str]:
+        if name not in self.initial_values:
+            return {name + INITIAL: blake2b(self.initial[name], serialization.DIGEST).hex()}
+        return {
+            name + INITIAL + attribute: serialization.digest_of({"": value}, with_cycles=True).hex()
+            for attribute, value in self.initial_values[name].items()
+        }
 
     def ignore_internal_commands(self) -> None:
         """These are handled elsewhere or by some nodes only, and must not count as unknown."""
-        for key in (STATE, SAMPLES, OUTCOMES, VOTE, CONFIRM, REQUEST, PIECE):
+        for key in (ANNOUNCE, STATE, SAMPLES, OUTCOMES, VOTE, CONFIRM, REQUEST, PIECE):
             self.handlers[key] = ignore, lambda _: ()
 
-    def add_handlers(self, check_fields: bool) -> None:
+    # ------------------------------------------------------------------------------ other programs
+    def record(self, node: int, announcement: Announcement) -> None:
+        """Apply an ANNOUNCE command."""
+        self.versions.known[node] = announcement
+        self.follow_announcements()
+
+    def follow_announcements(self) -> None:
+        """Decide how to run the next commands, which the announced programs have submitted."""
+        self.versions.agreed = {}
+        announced = self.versions.of([self.node, *self.peers()])
+        if self.basis == (announced, self.unsaved):
+            return
+        self.basis = announced, self.unsaved
+        self.edited = edited = self.edits(self.versions.differing(announced))
         for key, machine, method in runnable_commands(self.methods):
             decode: DecodeArguments = method.decode
-            if check_fields and method.fields:
-                decode = partial(self.dropped.decode, machine, method)
+            # A field that any member lacks is logged only with its default. The check is slow.
+            shapes = [[*map(str, each[key.decode()])] for each in announced if key.decode() in each]
+            if method.fields and all(lacking(method.shape, shape) for shape in shapes):
+                decode = partial(decode_whole, self.machines[machine], method)
             self.handlers[key] = handler_of(self.machines[machine], method), decode
+            if key in edited:
+                del self.handlers[key]
 
-    def stop_checking_fields(self) -> None:
-        """Call this once new commands use only fields that this program has. The check is slow."""
-        self.add_handlers(check_fields=False)
+    def edits(self, differing: dict[str, str]) -> dict[bytes, str]:
+        """Describe, by command key, why a command would not do what it does in other programs."""
+        edits = {}
+        for key, machine, method in runnable_commands(self.methods):
+            if original := differing.get(key.decode()):
+                edits[key] = (
+                    f"the source of {machine}.{method.name}, version {method.version}, differs "
+                    "from that which has run on this data; the data is intact; give the command a "
+                    f"new version and keep the old code under @{method.name}.was({method.version})"
+                    ", or if the edit changes nothing that a successful call does, add "
+                    f'same_effect="{original}-{method.own_hash}" to its decorator'
+                )
+            elif changed := differing.keys() & self.unsaved.get(machine, ()):
+                attribute = min(changed).replace(INITIAL, ".").rstrip(".")
+                edits[key] = (
+                    f"the initial value of {attribute} differs "
+                    "from that which has run on this data; the data is intact; start the previous "
+                    "release, and take a snapshot before you deploy this one"
+                )
+        return edits
+
+    def check_against_peers(self) -> None:
+        """Raise FormatError unless this program may announce itself."""
+        versions = self.versions
+        own = versions.known.get(self.node, {})
+        differing = {
+            key: hash
+            for key, hash in versions.differing(versions.of(self.peers())).items()
+            if INITIAL not in key or own.get(key + HASH) != [versions.hashes[key]]
+        }
+        for message in self.edits(differing).values():
+            raise FormatError(message)
 
     @property
     def number(self) -> int:
@@ -205,6 +266,8 @@ class MachineSet:
     @deterministic
     def dump(self) -> bytes:
         """Serialize all machines and their metadata."""
+        notes = Notes([], {})
+        machines = {name: self.save_machine(name, notes) for name in self.machines}
         saved = SavedState(
             format=FORMAT,
             at_ms=self.context.at_ms,
@@ -212,20 +275,20 @@ class MachineSet:
             next_ms=self.context.next_ms,
             results=[*self.cache.entries.items()],
             announcements=self.versions.known,
-            machines={name: self.save_machine(name) for name in self.machines},
+            machines=machines | {NOTES: ENCODER.encode(notes) + UNUSED},
         )
         return ENCODER.encode(saved)
 
-    def save_machine(self, name: str) -> bytes:
-        """Serialize a machine, and mark it if a program without it would lose nothing.
-
-        Omitting such a machine would give the state another hash than in release 0.8.
-        """
+    def save_machine(self, name: str, notes: Notes) -> bytes:
+        """Serialize a machine. Omitting an unused one would change the hash of the state."""
         machine = self.machines[name]
-        data = machine.save()
-        if is_saved_automatically(machine) and digest_in(data) == digest_in(self.initial[name]):
-            return data + UNUSED
-        return data
+        if name not in self.initial_values:
+            if (data := machine.save()) == self.initial[name]:
+                notes.unused.append(name)
+            return data
+        initial = self.initial_values[name]
+        data, notes.defaults[name] = serialization.dumps_with_defaults(vars(machine), initial)
+        return data + UNUSED if digest_in(data) == digest_in(self.initial[name]) else data
 
     def try_dump(self) -> bytes | None:
         """Like `dump`, but log a failure and return None."""
@@ -248,12 +311,13 @@ class MachineSet:
 
     def comparable(self, state: bytes) -> bytes:
         """Return a canonical form of a serialized state, so that equal states give equal bytes."""
-        automatic = [name for name, each in self.machines.items() if is_saved_automatically(each)]
-        if not automatic:
-            return state
         saved = SavedState.decode(state)
-        digests = {name: digest_in(saved.machines[name]) for name in automatic}
-        return ENCODER.encode(saved._replace(machines=saved.machines | digests))
+        machines = {
+            name: digest_in(data) if name in self.initial_values else data
+            for name, data in saved.machines.items()
+            if name != NOTES
+        }
+        return ENCODER.encode(saved._replace(machines=machines))
 
     @deterministic
     def load(self, state: bytes) -> None:
@@ -273,40 +337,51 @@ class MachineSet:
         self.context.at_ms = saved.at_ms
         self.context.unchecked_bytes = saved.unchecked_bytes
         self.context.next_ms = saved.next_ms
-        self.versions.load(saved.announcements)
         self.cache.load(saved.results)
-        self.downgrade.update()
-        for name, machine in self.machines.items():
-            try:
-                with serialization.collecting_dropped_fields() as fields:
-                    machine.load(saved.machines.get(name, self.initial[name]))
-            except (Exception, SystemExit) as error:
-                pass_interrupt(error)
-                raise FormatError(
-                    f"the machine {name} cannot load its saved state: "
-                    f"{describe(error)}; the data is intact; run a program that can "
-                    "load it"
-                ) from error
-            for field in sorted(fields):
-                self.dropped.warn(field, f"the saved state of {name}")
-            if fields or not is_saved_automatically(machine):  # its own `load` may drop any
-                # A peer's state need not show what this node once announced.
-                self.downgrade.update(compare_with_peers=True)
+        defaults = saved.notes().defaults
+        self.unsaved = {
+            name: self.load_machine(name, saved.machines.get(name), defaults.get(name, {}))
+            for name in self.machines
+        }
+        self.versions.known = saved.announcements
+        self.follow_announcements()
         self.quick = len(state) < QUICK_BYTES
+
+    def load_machine(
+        self, name: str, data: bytes | None, defaults: serialization.Defaults
+    ) -> list[str]:
+        """Return the keys of the initial values that stand in for something that was not saved."""
+        token = serialization.reading.set(found := serialization.Reading(defaults))
+        try:
+            self.machines[name].load(self.initial[name] if data is None else data)
+        except (Exception, SystemExit) as error:
+            pass_interrupt(error)
+            raise FormatError(
+                f"the machine {name} cannot load its saved state: "
+                f"{describe(error)}; the data is intact; run a program that can "
+                "load it"
+            ) from error
+        finally:
+            serialization.reading.reset(token)
+        require_fields(self.machines[name], found.lacking, f"the saved state of {name}")
+        if data is None:
+            return [*self.versions.initial[name]]
+        return [name + INITIAL + attribute for attribute in sorted(found.added)]
 
     # ------------------------------------------------------------------------------------ commands
     def execute(self, command: bytes) -> object:
         """Run a command without advancing `number`. Raise its exception, or FormatError."""
-        _, cache_result, _ = self.context.enter(command)
+        key, cache_result, _ = self.context.enter(command)
         handler, args = self.decode(command)
-        before = (self.try_dump() or b"") if self.check_refusals else b""
+        is_checked = self.check_refusals and machine_of(key) not in self.versions.undoing
+        before = (self.try_dump() or b"") if is_checked else b""
         try:
             result = handler(*args)
         except Refused as error:
             if before and self.comparable(self.dump()) != self.comparable(before):
                 log.error(
-                    "a command changed the state before raising Refused (%s), so the nodes "
-                    "may diverge; validate first, then modify",
+                    "a command changed the state before raising Refused (%s), although its "
+                    "class has REFUSALS_CHANGE_NOTHING; validate first, then modify",
                     error,
                 )
             if cache_result:
@@ -329,6 +404,8 @@ class MachineSet:
         handler, decode = self.handlers[key]
         try:
             return handler, decode(args)
+        except FormatError:
+            raise
         except Exception as error:  # a __post_init__ may raise anything
             pass_interrupt(error)
             raise FormatError(
@@ -339,6 +416,26 @@ class MachineSet:
     def remember(self, value: object, ok: bool, detail: str = "") -> None:
         """Cache the current command's result for retries."""
         self.cache.add(self.number, self.context.at_ms, value, ok, self.context.seed, detail)
+
+
+def decode_whole(machine: Machine, method: Method, data: bytes) -> Sequence[object]:
+    fields = method.fields_dropped_from(data)
+    require_fields(machine, fields, f"logged calls of {method.name}")
+    return method.decode(data)
+
+
+def require_fields(machine: Machine, fields: set[str], place: str) -> None:
+    """Raise FormatError unless it is declared that these fields' values may be dropped."""
+    removed = {*machine.REMOVED_FIELDS}
+    removed.update(os.environ.get(REMOVED_FIELDS, "").replace(",", " ").split())
+    if lost := sorted(each for each in fields if each.rpartition(".")[2] not in removed):
+        names = sorted({each.rpartition(".")[2] for each in lost})
+        raise FormatError(
+            f"this program lacks the field {', '.join(lost)}, which has values in {place}; the "
+            "data is intact; run the release that has it, or to drop those values for good, "
+            f"give the machine's class REMOVED_FIELDS = {names}, or set "
+            f"{REMOVED_FIELDS}={','.join(names)}"
+        )
 
 
 def label(command: bytes) -> str:
@@ -356,8 +453,8 @@ def stored_label(command: bytes) -> str:
         return key.decode()
 
 
-def is_saved_automatically(machine: Machine) -> bool:
-    return type(machine).save is Machine.save
+def machine_of(key: bytes) -> str:
+    return key.decode().rpartition(".")[0]
 
 
 def digest_in(automatically_saved: bytes) -> bytes:
@@ -379,7 +476,7 @@ def reset(machine: Machine, name: str) -> bytes:
     try:
         known = attachment(machine)
     except TypeError as error:
-        if not is_saved_automatically(machine):
+        if type(machine).save is not Machine.save:
             raise
         raise ConfigError(
             f"{type(machine).__name__} has no save method, and {error}; define "

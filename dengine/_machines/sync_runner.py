@@ -15,9 +15,10 @@ from dengine._core.calls.machines import (
     propose_sync,
     stop_node,
 )
+from dengine._core.node.status import report
 from dengine._machines.base import Machine
 from dengine._machines.command_results import Outcome, outcome_unknown, run_query
-from dengine._machines.runner import Runner
+from dengine._machines.runner import Runner, log
 from dengine._machines.versions import key_of
 from dengine._model.arguments import check_consistency
 from dengine._model.interrupts import pass_interrupt
@@ -26,6 +27,8 @@ from dengine.errors import Error, RequestError
 if TYPE_CHECKING:
     from dengine._core.calls.store import LocalStore
     from dengine._core.node.driver import Driver
+
+CLOSE_S = 5.0  # how long closing waits for another thread's command, in order to save the state
 
 
 class ThreadRunner:
@@ -37,28 +40,55 @@ class ThreadRunner:
         self.running_thread = 0  # ident of the thread that is running commands
         self.awaited = range(0)  # commands that have a caller; none during replay
         self.results: dict[int, Outcome] = {}  # not yet collected by their callers
+        self.is_announced = False
 
     def attach(self, driver: Driver) -> None:
         self.driver = driver
+        self.runner.node = report(driver)["node_id"]
         attach_runner(driver, self.on_commands)
 
     def on_commands(self) -> None:
         """Called by the node when it has queued commands.
 
-        During replay there is no caller to run them, and the node stops applying the log when the
-        queue is full, so they are run here.
+        It stops applying the log when the queue is full. During replay, none may run before all
+        are read, since a state that follows them replaces them.
         """
         if not self.awaited:
-            self.run_until(0)
+            get_machine_log(self.driver).take(sys.maxsize)
 
     def begin(self, store: LocalStore) -> None:
         """Finish replaying the log. Every later command has a caller that waits for its result."""
         self.run_until(0, store)
-        self.runner.stop_checking_fields()
         self.awaited = range(self.runner.number + 1, sys.maxsize)
 
     def close(self) -> None:
         self.runner.close()
+
+    def log_state(self, store: LocalStore) -> None:
+        """Call this before closing, so that the next program need not run any earlier command."""
+        is_needed = self.runner.has_new_commands(get_machine_log(self.driver))
+        if self.in_command or not (is_needed and self.lock.acquire(timeout=CLOSE_S)):
+            return
+        try:
+            self.run_until(0, store)
+            for piece in self.runner.pieces_for_next_start():
+                propose_sync(store, piece)
+        except Error as error:
+            log.warning("the state machines were not saved before closing: %s", error)
+        finally:
+            self.lock.release()
+
+    def announce(self, store: LocalStore) -> None:
+        """Log the source and the initial values with which the first command is going to run."""
+        runner = self.runner
+        with self.lock:
+            if not self.is_announced:
+                self.run_until(0, store)
+                for piece in runner.pieces_for_next_start() if any(runner.unsaved.values()) else ():
+                    propose_sync(store, piece)
+                if not runner.versions.is_announced(runner.node):
+                    propose_sync(store, runner.announcement())
+                self.is_announced = True
 
     def save(self, store: LocalStore) -> None:
         """Replace the commands so far by the saved state, so that a snapshot can omit them."""
@@ -134,6 +164,8 @@ class ThreadRunner:
             )
         if self.runner.save_error:
             self.runner.check_backlog()
+        if not self.is_announced:
+            self.announce(store)
         number = propose_sync(store, payload)
         self.run_until(number, store)
         if number not in self.results:
@@ -176,7 +208,7 @@ class ThreadCalls:
             **named: object,
         ) -> object:
             check_consistency(consistency)
-            decoded = method.decode_arguments(method.encode(args, named))
+            decoded = method.decode(method.encode(args, named))
             store.check()
             with runner.lock:
                 if runner.in_command:

@@ -5,7 +5,8 @@ Nodes run commands at once, but report an outcome only when the log has recorded
 - OUTCOMES covers a range that begins at the first command without an outcome. Of the records that
   begin at the same command, only the first counts: the others may assume outcomes that lost.
 - A node whose program cannot reproduce a recorded success sends REQUEST, and another node responds
-  with its state, split into PIECE commands.
+  with its state, split into PIECE commands. So does a node whose state has lost a comparison.
+- A single node logs its state in the same way when it closes, as the sender 0.
 
 Logs of cluster version 3 lack OUTCOMES. There, the number in any command's header confirms all
 commands up to it that have not failed. Since that is unconditional, a failure needs a VOTE from
@@ -16,12 +17,18 @@ A verdict depends only on the log after its command, so it is the same from any 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import NamedTuple
 
-from dengine._machines.base import DECODER
+from dengine._core.calls.machines import build_command
+from dengine._machines.base import DECODER, ENCODER
+from dengine._machines.versions import ANNOUNCE, Announcement
 
-OUTCOMES = b"@outcomes"  # first command, last command, refused commands, failed commands
+# First command, last command, refused commands, failed commands. A refusal that was undone is
+# among the failed ones, which 0.9 undoes too, and is marked there by adding its negative number.
+OUTCOMES = b"@outcomes"
 VOTE = b"@vote"  # replay only: node, refused commands, failed commands, nodes that must vote
 CONFIRM = b"@confirm"  # replay only: it carries just the number in its header
 REQUEST = b"@request"  # node, the command that it cannot run
@@ -29,8 +36,16 @@ PIECE = b"@piece"  # node, last command in the state, last one read, offset, siz
 PIECE_BYTES = 512 << 10
 
 
+class Raised(Enum):
+    """How a command has ended if it did not succeed."""
+
+    FAILED = auto()  # it was undone, so replays skip it
+    UNDONE = auto()  # the same for Refused
+    REFUSED = auto()  # it raised Refused and was not undone, so replays run it
+
+
 class Failure(NamedTuple):
-    refused: bool  # the command raised Refused
+    raised: Raised
     position: int  # number of the record that made the failure final
 
 
@@ -39,6 +54,7 @@ class StateAfter(NamedTuple):
 
     number: int
     state: bytes
+    sender: int
 
 
 class Transfer(NamedTuple):
@@ -53,7 +69,6 @@ class Transfer(NamedTuple):
 class Ballot:
     """The votes on one failure. It is final once all nodes in one of `quorums` have voted."""
 
-    refused: bool
     voters: set[int] = field(default_factory=set)
     quorums: list[set[int]] = field(default_factory=list)
 
@@ -70,7 +85,8 @@ class Verdicts:
         self.ballots: dict[int, Ballot] = {}  # those up to `confirmed` are obsolete
         self.requests: dict[int, int] = {}  # pending state requests: node -> command number
         self.pieces: dict[Transfer, bytearray] = {}
-        self.received: StateAfter | None = None  # the newest complete state from another node
+        self.received: StateAfter | None = None  # the newest complete state in the log
+        self.announced: dict[int, Announcement] = {}  # the newest ones, if they follow `start`
 
     def take(self, key: bytes, data: bytes) -> None:
         """Process an internal command."""
@@ -78,35 +94,37 @@ class Verdicts:
             first, last, refused, failed = DECODER.decode(data)
             if first > self.first:
                 for number in refused:
-                    self.fail(number, refused=True)
-                for number in failed:
-                    self.fail(number, refused=False)
+                    self.fail(number, Raised.REFUSED)
+                for number in sorted(failed):
+                    self.fail(abs(number), Raised.UNDONE if number < 0 else Raised.FAILED)
                 self.first = first
                 self.confirmed = max(self.confirmed, last)
         elif key == VOTE:
             node, refused, failed, needed = DECODER.decode(data)
             for number in refused:
-                self.count(node, number, refused=True, needed={*needed})
+                self.count(node, number, Raised.REFUSED, needed={*needed})
             for number in failed:
-                self.count(node, number, refused=False, needed={*needed})
+                self.count(node, number, Raised.FAILED, needed={*needed})
         elif key == REQUEST:
             node, number = DECODER.decode(data)
             self.requests[node] = number
         elif key == PIECE:
             self.collect(*DECODER.decode(data))
+        elif key == ANNOUNCE:
+            self.announced.update([DECODER.decode(data)])
 
-    def fail(self, number: int, refused: bool) -> None:
+    def fail(self, number: int, raised: Raised) -> None:
         if number > self.confirmed and number not in self.failed:
-            self.failed[number] = Failure(refused, self.read)
+            self.failed[number] = Failure(raised, self.read)
             self.new.append(number)
 
-    def count(self, node: int, number: int, refused: bool, needed: set[int]) -> None:
-        ballot = self.ballots.setdefault(number, Ballot(refused))
+    def count(self, node: int, number: int, raised: Raised, needed: set[int]) -> None:
+        ballot = self.ballots.setdefault(number, Ballot())
         ballot.voters.add(node)
         if needed not in ballot.quorums:
             ballot.quorums.append(needed)
         if any(quorum <= ballot.voters for quorum in ballot.quorums):
-            self.fail(number, refused)
+            self.fail(number, raised)
             del self.ballots[number]
 
     def collect(
@@ -126,8 +144,8 @@ class Verdicts:
         del self.pieces[transfer]
         if any(each <= number and failure.position > read for each, failure in self.failed.items()):
             return  # the state may include a command that failed later
-        if self.received is None or self.received.number < number:
-            self.received = StateAfter(number, bytes(state))
+        if self.received is None or self.received.number <= number:
+            self.received = StateAfter(number, bytes(state), node)
         self.requests = {other: each for other, each in self.requests.items() if each > number}
 
     def forget(self, kept: int) -> None:
@@ -136,3 +154,18 @@ class Verdicts:
         self.ballots = {number: each for number, each in self.ballots.items() if number > kept}
         if self.received is not None and self.received.number <= kept:
             self.received = None
+
+
+def outcomes_record(first: int, last: int, raised: dict[int, Raised]) -> bytes:
+    found = {number: each for number, each in raised.items() if number <= last}
+    refused = [number for number, each in found.items() if each is Raised.REFUSED]
+    failed = [number for number, each in found.items() if each is not Raised.REFUSED]
+    marks = [-number for number in failed if found[number] is Raised.UNDONE]
+    args = ENCODER.encode((first, last, refused, failed + marks))
+    return build_command(OUTCOMES, args, settled=0)
+
+
+def pieces_of(transfer: Transfer, state: bytes) -> Iterator[bytes]:
+    for at in range(0, len(state), PIECE_BYTES):
+        args = *transfer, at, len(state), state[at : at + PIECE_BYTES]
+        yield build_command(PIECE, ENCODER.encode(args))

@@ -1,33 +1,50 @@
-"""Negotiates command versions during a rolling upgrade of the application.
+"""What each node's program announces in the log, and which commands the members can all run.
 
-Each node announces its command versions through the log. A node then submits only versions that
-every member supports.
+A node submits only versions that every member supports. It runs a logged command only with the
+source, and from the initial values, that the members had announced before that command.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from dengine._machines.base import ENCODER, Method
-from dengine._machines.shapes import lacking, without_classes
+from dengine._machines.base import ENCODER, Machine, Method
+from dengine._machines.shapes import UNSET, lacking, without_classes
+from dengine._machines.sources import module_hash
 
 ANNOUNCE = b"@announce"  # internal command: node, result of its `Versions.announcement`
 SOURCE = "@source"
+HASH = "@hash"
+UNDO = "@undo"
+INITIAL = ".@initial."
 MAX_ANNOUNCED_BYTES = 512 << 10  # beyond this, shapes omit their classes, to fit into a command
 
-# MACHINE.COMMAND -> its versions, MACHINE.COMMAND/VERSION -> that version's `Method.shape`, and
-# since release 0.9, MACHINE.@source -> the hash of its module, if that is known.
+# MACHINE.COMMAND              its versions
+# MACHINE.COMMAND/VERSION      that version's `Method.shape`
+# MACHINE.@source              since 0.9, the hash of its module, if that is known
+# MACHINE.COMMAND/VERSION@hash since 0.10, that version's `Method.source_hash`, or "" if unknown
+# MACHINE.@initial.NAME@hash   since 0.10, the hash of an attribute's initial value
+# MACHINE.@undo                since 0.10, present if it undoes refused commands
 Announcement = Mapping[str, Sequence[int | str]]
 
 
 class Versions:
-    """The command versions that each node supports."""
+    """The programs of this node and the others."""
 
     def __init__(
-        self, methods: Mapping[str, Mapping[str, Method]], sources: Mapping[str, str]
+        self,
+        machines: Mapping[str, Machine],
+        methods: Mapping[str, Mapping[str, Method]],
+        initial: Mapping[str, Mapping[str, str]],
     ) -> None:
         self.methods = methods  # by machine name, then by method name
-        self.sources = sources  # by machine name; see `source_hash`
+        self.initial = initial  # by machine name, the hashes of MACHINE.@initial.NAME
+        self.sources = {name: module_hash(type(each)) for name, each in machines.items()}
+        self.undoing = {name for name, each in machines.items() if not each.REFUSALS_CHANGE_NOTHING}
+        self.hashes = {
+            key.decode(): each.source_hash for key, _, each in runnable_commands(methods)
+        }
+        self.hashes |= {key: hash for found in initial.values() for key, hash in found.items()}
         self.known: dict[int, Announcement] = {}  # by node; replicated
         # Command name -> the newest version that all members support, or 0 if one lacks the
         # command. Empty until `agree` is called, and after each announcement.
@@ -42,12 +59,15 @@ class Versions:
                     yield machine, name, method
 
     def announcement(self) -> Announcement:
-        """Return this node's versions of each command, and the shape of each version."""
         found: dict[str, Sequence[int | str]] = {}
         for machine, name, method in self.commands():
             found[f"{machine}.{name}"] = sorted({method.version, *method.older})
             for each in (method, *method.older.values()):
-                found[key_of(machine, name, each.version).decode()] = each.shape
+                found[key := key_of(machine, name, each.version).decode()] = each.shape
+                found[key + HASH] = [each.source_hash]
+            found |= {key + HASH: [hash] for key, hash in self.initial[machine].items()}
+            if machine in self.undoing:
+                found[f"{machine}.{UNDO}"] = []
             if self.sources[machine]:
                 found[f"{machine}.{SOURCE}"] = [self.sources[machine]]
         if len(ENCODER.encode(found)) <= MAX_ANNOUNCED_BYTES:
@@ -58,15 +78,24 @@ class Versions:
         """Return whether the latest announcement of `node` is that of this program."""
         return self.known.get(node) == self.announcement()
 
-    def record(self, node: int, announcement: Announcement) -> None:
-        """Apply an ANNOUNCE command."""
-        self.known[node] = announcement
-        self.agreed = {}
+    def of(self, nodes: Iterable[int]) -> list[Announcement]:
+        """Return the announcements of those of the nodes that have made one."""
+        return [self.known[node] for node in nodes if node in self.known]
 
-    def load(self, known: dict[int, Announcement]) -> None:
-        """Replace all announcements by those of a saved state."""
-        self.known = known
-        self.agreed = {}
+    def differing(self, announcements: list[Announcement]) -> dict[str, str]:
+        """Return the hashes that these have in place of ours. An unknown one matches any."""
+        differing = {}
+        for key, own in self.hashes.items():
+            found = [
+                str(hash) for each in announcements for hash in each.get(key + HASH, ()) if hash
+            ]
+            if own and found and own not in found:
+                differing[key] = found[0]
+        return differing
+
+    def undoes_refusals(self, machine: str, peers: list[int]) -> bool:
+        key = f"{machine}.{UNDO}"
+        return machine in self.undoing and all(key in each for each in self.of(peers))
 
     def agree(self, node: int, members: list[int]) -> dict[str, int]:
         """Compute `agreed` and `unknown`, and return `agreed`. `node` is the ID of this node.
@@ -95,6 +124,8 @@ class Versions:
                 key = key_of(machine, name, each.version)
                 shapes = [{*peer.get(key.decode(), each.shape)} for peer in announced]
                 unknown[key] = {part for shape in shapes for part in lacking(shape, each.shape)}
+                if each.has_model_defaults and any(key.decode() + HASH not in p for p in announced):
+                    unknown[key].add(UNSET)
         self.unknown = unknown  # first, as other threads use it for the keys in `agreed`
         self.agreed = agreed
         return agreed
@@ -124,8 +155,3 @@ def is_same_program(one: Announcement, other: Announcement) -> bool:
 def key_of(machine: str, command: str, version: int) -> bytes:
     """Return the key that identifies a version of a command in the log."""
     return f"{machine}.{command}/{version}".encode()
-
-
-def is_command_key(key: str) -> bool:
-    """Return whether a key of an announcement is a result of `key_of`."""
-    return key.rpartition("/")[2].isdecimal()

@@ -69,7 +69,6 @@ class Machines(Protocol):
 
     def attach(self, driver: Driver) -> None: ...
     async def save(self) -> None: ...
-    def needs_snapshot(self) -> bool: ...
 
 
 class Node:
@@ -256,8 +255,6 @@ class Node:
             peer.keep_alive(ping_us, int(HANDSHAKE_S * 1e6))
         self.diagnostics.check(CHECK_S, status.disk_busy_us(self.driver) / 1e6, self.directory.path)
         self.diagnostics.check_availability(self.driver.core.unavailable)
-        if self._machines is not None and self._machines.needs_snapshot():
-            control.request_snapshot(self.driver)
         self._warn_if_empty()
         self.directory.missing_files.check_if_due(self.driver)
         self._update_downtime()

@@ -238,6 +238,12 @@ class Service:
         limit = connection_limit(self.config.http.max_connections)
         max_watches = watch_limit(self.config.watch.max_connections, limit)
         if self.runner is not None:
+            if self.runner.is_single:  # it must not accept a command unless it can run the log
+                replay = self.loop.create_task(self.runner.replay_in_worker(engine))
+                await wait_first(replay, self.stop)
+                if replay.cancel():
+                    return
+                replay.result()
             self.runner.start(engine)
         admission = create_admission(remote, self.node, self.config)
         self.node.driver.requests.value_bytes = self.config.limits.value_bytes
@@ -306,6 +312,9 @@ class Service:
             self.stop_now,
             timeout_s=self.config.http.request_timeout_ms / 1000 + DRAIN_S,
         )
+        if self.runner is not None and not (self.stop_now.done() or self.node.failed.done()):
+            finish = self.runner.finish(self.config.http.request_timeout_ms / 1000)
+            await wait_first(self.loop.create_task(finish), self.stop_now)
 
     def shared_server(self, engine: "EngineBase", http: HttpServer) -> SharedServer | None:
         """Return the server for the directory's socket, or warn that there can be none."""

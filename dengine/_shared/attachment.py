@@ -24,14 +24,7 @@ from dengine._node.datadir import has_node, read_meta
 from dengine._node.served import awaits_server
 from dengine._shared.handshake import PROTOCOL, NotListening, Welcome, greet, layout, may_be_busy
 from dengine._shared.launch import REPORT, launch
-from dengine._shared.options import (
-    Options,
-    check_agreement,
-    check_source,
-    imported_class,
-    options_of,
-    required,
-)
+from dengine._shared.options import Options, check_agreement, options_of, required
 from dengine._system.clock import monotonic
 from dengine._system.dirlock import (
     LockTimeout,
@@ -113,6 +106,11 @@ class Attachment(Pool):
         self.inherited = b"", 0  # `process` and its applied index, at the fork of this process
         self.term: int | None = None  # of that process, if it cannot get peers and thus keeps it
         self.has_lost_writes = False
+        # By machine, the hashes of its code in the node and in the first node; see machine_code.py.
+        self.code: dict[str, dict[str, str]] = {}
+        self.first_code = self.code
+        self.sources: dict[str, str] = {}  # all that a node of 0.9 has: the hashes of its modules
+        self.reload_error = ""
         self.found: os.stat_result | None = None  # the directory, when this handle first saw it
         with suppress(OSError):  # the kernel lets a read-only mount connect to a socket
             self.read_only = bool(os.statvfs(directory).f_flag & os.ST_RDONLY)
@@ -123,7 +121,6 @@ class Attachment(Pool):
         self.handle = os.urandom(16)
         self.process = b""  # the node's process that `node` belongs to
         self.has_connected = False
-        self.unchecked_sources: dict[str, str] = {}  # the node's hashes, by import path
         # Not a WeakSet, whose callback is Python code and would swallow Ctrl-C.
         self._links: set[weakref.ref[Link]] = set()
         self.channels: dict[asyncio.AbstractEventLoop, Channel] = {}
@@ -294,11 +291,8 @@ class Attachment(Pool):
         self.term = terms[-1][0] if terms and options.from_directory else None
         if welcome.process != self.process:  # another thread may have been faster
             self._replace_node(memory, welcome.process)
-        self.unchecked_sources = {
-            options.settings["machines"][name]: source for name, source in node["sources"].items()
-        }
-        for path in [*self.unchecked_sources]:
-            self.check_source(path)
+        self.code, self.sources = node.get("code", {}), node["sources"]
+        self.first_code = self.first_code or self.code
 
     def _check_recovery(self, process: bytes, terms: list[tuple[int, int]]) -> None:
         """Refuse a node if a successor of our helper found less in the log than that had applied.
@@ -321,11 +315,6 @@ class Attachment(Pool):
             "files were deleted or damaged (see node.log there); restore a backup, or open it "
             "again to continue without them"
         )
-
-    def check_source(self, path: str) -> None:
-        """Warn if this process has imported a machine, and the node has other code for it."""
-        if path in self.unchecked_sources and (kind := imported_class(path)) is not None:
-            check_source(self.directory, path, kind, self.unchecked_sources.pop(path, ""))
 
     def _replace_node(self, memory: NodeMemory, process: bytes = b"") -> None:
         old = self.node

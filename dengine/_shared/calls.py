@@ -5,13 +5,12 @@ Pickles name `rebuild` and `SharedMachine`. The primitives that wait are in back
 
 from __future__ import annotations
 
-import importlib
-from collections.abc import Callable
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Self
+import sys
+from collections.abc import Callable, Collection
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from dengine._recipes.interfaces import MachineProxy
-from dengine._shared.attachment import Attachment
+from dengine._shared.attachment import CONNECT_S, Attachment
 from dengine._values.offsets import for_sending
 from dengine.errors import RequestError
 
@@ -20,6 +19,8 @@ if TYPE_CHECKING:
     from dengine._machines.base import Machine, Method
 else:
     SharedCalls = object
+
+LOOP_WAIT_S = 2.0  # how long the first call of a machine may block an event loop to find its node
 
 
 class SharedHandle(SharedCalls):
@@ -44,6 +45,20 @@ class SharedHandle(SharedCalls):
             self._attachment.close(wait=False)
 
 
+def open_attachment(attachment: Attachment) -> None:
+    """Attach to the node, and restart a helper whose state machines are older than the caller's."""
+    own = attachment.options
+    attachment.open()
+    if own.settings["machines"] and not attachment.is_served:
+        from dengine._shared.machine_code import reload  # rarely needed
+
+        try:
+            reload(attachment, own)
+        except BaseException:
+            attachment.close(wait=False)
+            raise
+
+
 def rebuild(kind: type[SharedHandle], attachment: Attachment) -> SharedHandle:
     handle = kind.__new__(kind)
     handle._bind(attachment)
@@ -60,12 +75,9 @@ def machine_class(
         raise RequestError("this store has no machines; open it with machines={name: class}")
     if name not in paths:
         raise RequestError(f"there is no machine {name!r}; available: {', '.join(paths)}")
-    if kind is None:
-        module, _, attribute = paths[name].partition(":")
-        with suppress(ImportError, AttributeError):  # then only the node knows the types
-            kind = getattr(importlib.import_module(module), attribute)
-    attachment.check_source(paths[name])
-    return kind
+    from dengine._shared.machine_code import imported
+
+    return kind or imported(paths[name])
 
 
 class SharedMachine(MachineProxy):
@@ -77,9 +89,27 @@ class SharedMachine(MachineProxy):
         from dengine._machines.base import methods_of
 
         self._calls = calls
+        self._attachment = cast(Attachment, calls._attachment)
         self._name = name
         self._kind = kind
         self._methods: dict[str, Method] = {} if kind is None else methods_of(kind)
+        self._code: object = None  # of the node for which `_refused` was computed
+        self._refused: Collection[str] = ()
+
+    def _check_code(self, method: str, timeout: float | None) -> None:
+        """Raise ConfigError if the node would run older code than this process has."""
+        from dengine._shared import machine_code
+
+        assert self._kind is not None
+        attachment = self._attachment
+        if not attachment.sources:  # it has not met its node yet
+            in_loop = "asyncio" in sys.modules and sys.modules["asyncio"]._get_running_loop()
+            attachment.connect(LOOP_WAIT_S if in_loop else timeout or CONNECT_S).shutdown()
+        code = attachment.code
+        self._refused = machine_code.refusals(attachment, self._name, self._kind)
+        self._code = code
+        if method in self._refused:
+            machine_code.require_code(attachment, self._name, self._kind, method)
 
     def __reduce__(self) -> tuple[object, ...]:
         return SharedMachine, (self._calls, self._name, self._kind)
@@ -100,6 +130,8 @@ class SharedMachine(MachineProxy):
             timeout: float | None = None,
             **named: object,
         ) -> object:
+            if method and (self._code is not self._attachment.code or name in self._refused):
+                self._check_code(name, timeout)
             given = for_sending((args, named)) if method is None else method.for_node(args, named)
             return self._calls._call(
                 "machine",

@@ -3,7 +3,7 @@
 The helper's standard streams are one socket. It reads its options from there as a line of JSON, and
 writes back PID and REPORT, followed by an exception if it could not start. Any number of helpers
 may be started at once, since only one gets the directory's lock. Locks on DIR/start keep that
-number low, and make a helper give way to `dengine serve`.
+number low, and make a helper give way to `dengine serve` or to one with newer state machines.
 
 Whatever this module imports delays `early_helper`.
 """

@@ -6,7 +6,6 @@ import logging
 import os
 import sys
 from collections.abc import Iterator, Mapping
-from functools import cache
 from typing import Any, NamedTuple
 
 from dengine import config as configuration
@@ -18,7 +17,11 @@ from dengine.errors import ConfigError
 log = logging.getLogger("dengine.shared")
 
 # A process is not attached to a node that differs in one of these. Other differences are logged.
-ESSENTIAL = ("cluster.node_id", "cluster.name", "access.required", "tls.", "machines")
+ESSENTIAL = (
+    *("cluster.node_id", "cluster.name", "access.required", "access.audit_", "tls.", "machines"),
+    *("cluster.count_downtime", "raft.read_consistency.default_policy"),  # these change results
+    *("limits.key_bytes", "limits.value_bytes"),
+)
 IGNORED = ("cluster.db_root_dir", "cluster.lock_timeout_ms")
 TO_CHANGE = "the options take effect once all processes have closed the store"
 # The settings that release 0.9 lacks. Its processes reject options that have one, so each is sent
@@ -144,28 +147,3 @@ def check_agreement(directory: str, wanted: Mapping[str, object], running: Optio
                 "in all processes first"
             )
         log.warning("%s; %s", problem, TO_CHANGE)
-
-
-def imported_class(path: str) -> type | None:
-    """Return the class for "module:Class" if this process has imported it."""
-    module, _, name = path.partition(":")
-    found = getattr(sys.modules.get(module), name, None)
-    return found if isinstance(found, type) else None
-
-
-def check_source(directory: str, path: str, kind: type, running: str) -> None:
-    """Warn if the source hash of a machine's class differs from that in the running node."""
-    from dengine._machines.sources import source_hash  # lazy: rarely needed
-
-    if running and source_hash(kind) not in ("", running):
-        warn_of_other_code(directory, path, running)
-
-
-@cache
-def warn_of_other_code(directory: str, path: str, _running: str) -> None:
-    log.warning(
-        "the node of %s runs other code for the state machine %s than this process has imported; "
-        "to load new code, close the store in all processes, or restart `dengine serve`",
-        printable(directory),
-        path,
-    )

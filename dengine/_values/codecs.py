@@ -131,7 +131,7 @@ def new_codec(name: str, kind: object, for_result: bool) -> tuple[RoundTrip, Dec
 
     from dengine._values import decoders, losses, memoized, offsets, records
     from dengine._values.differences import are_same
-    from dengine._values.models import keeping_unset, model_codec
+    from dengine._values.models import is_constant, keeping_unset, model_codec
     from dengine._values.unknown_fields import Merger
 
     module = getattr(msgspec, name)
@@ -150,7 +150,7 @@ def new_codec(name: str, kind: object, for_result: bool) -> tuple[RoundTrip, Dec
         check_model = partial(memoized.check_model, *checks) if for_result else None
         encode, decode = model_codec(kind, encode, check_model)
     if for_result and models:
-        encode = partial(keeping_unset(module, encode, memoized.is_constant), decode=decode)
+        encode = partial(keeping_unset(module, encode, is_constant), decode=decode)
     check = losses.checker(decodable)
     has_timestamps = name == "msgpack" and offsets.may_have_datetimes(kind)
     has_factories = any(map(records.default_factories, types))

@@ -11,12 +11,11 @@ from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._model.types import Decode, RoundTrip
 from dengine._values import records
 from dengine._values.decoders import validator_of
-from dengine._values.differences import Part, are_equal, differences
+from dengine._values.differences import Part, differences
 from dengine._values.records import is_model, related_rows, rows_in, state_of, types_in, within
 
 if TYPE_CHECKING:
     from pydantic import BaseModel
-    from pydantic.fields import FieldInfo
 
 UNSET = b"\xc1"  # begins neither JSON nor msgpack
 
@@ -52,13 +51,6 @@ def check_row(row: Any) -> None:
 
 def has_iterator(value: object) -> bool:
     return any(isinstance(each, Iterator) for each in within(value))
-
-
-def is_constant(field: FieldInfo, value: object) -> bool:
-    """Return whether every reader gives an unset field this value, so that it can stay unset."""
-    if field.default_factory is None:
-        return are_equal(field.default, value)
-    return records.makes_empty(field.default_factory) and not value
 
 
 def may_write_unset(model: type[BaseModel]) -> bool:

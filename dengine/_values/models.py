@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
@@ -18,13 +18,15 @@ from dengine._values.decoders import (
     typing_rows,
     validator_of,
 )
-from dengine._values.differences import are_same
+from dengine._values.differences import are_equal, are_same
 from dengine._values.records import (
     SCALARS,
     cached_by_type,
     encode_model,
     fields_of,
     is_model,
+    makes_empty,
+    members,
     refresh_rows,
 )
 
@@ -32,6 +34,8 @@ if TYPE_CHECKING:
     from pydantic import BaseModel
     from pydantic.fields import FieldInfo
 
+Path = tuple[str | int, ...]  # leads to a field; see `steps_of`
+MAP_OF_TWO = 0x82  # the first byte in MessagePack
 Check = Callable[[object], None]
 MayOmit = Callable[["FieldInfo", object], bool]  # takes an unset field and its value
 
@@ -73,15 +77,23 @@ def is_none_by_default(field: FieldInfo, value: object) -> bool:
     return value is None and field.default is None
 
 
-# Fields that default to None stay unset, or a command that applies a partial update erases them.
+def is_constant(field: FieldInfo, value: object) -> bool:
+    """Return whether every reader gives an unset field this value, so that it can stay unset."""
+    if field.default_factory is None:
+        return are_equal(field.default, value)
+    return makes_empty(field.default_factory) and not value
+
+
 encode_whole = msgspec.msgpack.Encoder(enc_hook=encode_model).encode
-encode_given = keeping_unset(msgspec.msgpack, encode_whole, is_none_by_default)
+# For the log, which must keep its meaning if a default changes, and for sending a call to a node.
+encode_logged = keeping_unset(msgspec.msgpack, encode_whole, is_none_by_default)
+encode_sent = keeping_unset(msgspec.msgpack, encode_whole, is_constant)
 
 
 def encode_argument(value: object) -> msgspec.Raw:
     """The `enc_hook` of a caller that does not know the declared types."""
     decoder = msgspec.msgpack.Decoder(type(value), dec_hook=decode_model)
-    return msgspec.Raw(encode_given(value, decoder.decode))
+    return msgspec.Raw(encode_sent(value, decoder.decode))
 
 
 def unset_fields(value: Any, may_omit: MayOmit) -> dict[object, object]:
@@ -99,6 +111,57 @@ def unset_fields(value: Any, may_omit: MayOmit) -> dict[object, object]:
             if name not in value.model_fields_set and may_omit(field, parts.get(name)):
                 found[name] = True
     return found
+
+
+def steps_of(value: object) -> dict[Any, object]:
+    """Return a value's members. Keys other than text are replaced by their positions."""
+    found = members(value) or {}
+    if isinstance(value, (set, frozenset)):  # they have no order
+        return {}
+    if isinstance(value, Mapping):
+        return {k if type(k) is str else n: each for n, (k, each) in enumerate(found.items())}
+    return dict(found)
+
+
+def unset_paths(value: Any, path: Path = ()) -> Iterator[Path]:
+    """Yield the path of each unset field of the models in a value."""
+    if is_model(type(value)):
+        yield from (
+            (*path, name) for name in type(value).model_fields.keys() - value.model_fields_set
+        )
+    for step, each in steps_of(value).items():
+        if type(each) not in SCALARS:
+            yield from unset_paths(each, (*path, step))
+
+
+def with_unset(data: bytes, paths: Iterable[Path]) -> bytes:
+    """Add the paths of unset fields to an encoded array, in which they have values."""
+    unset = [*paths]
+    return encode_whole({"values": msgspec.Raw(data), "unset": unset}) if unset else data
+
+
+def split_unset(data: bytes) -> tuple[bytes, list[Path]]:
+    """Return the arguments of `with_unset`."""
+    if data[0] != MAP_OF_TWO:
+        return data, []
+    parts = msgspec.msgpack.decode(data, type=dict[str, msgspec.Raw])
+    return bytes(parts["values"]), msgspec.msgpack.decode(parts["unset"], type=list[Path])
+
+
+def decode_with_unset(decode: Decode, data: bytes) -> object:
+    """Decode a result of `with_unset`. The classes may have gained or lost fields since."""
+    data, paths = split_unset(data)
+    value = decode(data)
+    known: dict[Path, dict[Any, object]] = {}  # the members at each path
+    for path in paths:
+        part: Any = value
+        for end, step in enumerate(path[:-1]):
+            if path[:end] not in known:
+                known[path[:end]] = steps_of(part)
+            part = known[path[:end]].get(step)
+        if is_model(type(part)):
+            part.model_fields_set.discard(path[-1])
+    return value
 
 
 @cached_by_type

@@ -45,6 +45,13 @@ class Merger:
             pass_interrupt(error)
             return False
 
+    def unknown_fields(self, stored: bytes) -> set[str]:
+        """Return, as Class.field, what is lost when `stored` is decoded."""
+        if self.is_complete(stored, value := self.decode(stored)):
+            return set()
+        self.drop_consumed(pair := (value, self.decode_plain(stored)))
+        return {f"{type(holder).__name__}.{key}" for (holder, _), key in unknown_in(pair)}
+
     def merge(self, stored: bytes, data: bytes) -> bytes:
         """Add the unknown fields of `stored` to `data`. Raise ValueError if one has no place."""
         value = None

@@ -266,7 +266,7 @@ class Engine(EngineBase, BaseEngine):
         """
         try:
             if self._runner is not None and self.is_open:
-                await self._runner.finish_calls(self.config.http.request_timeout_ms / 1000)
+                await self._runner.finish(self.config.http.request_timeout_ms / 1000)
         finally:
             self._disable()
             if self._runner is not None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import AsyncIterator, Awaitable, Collection, Iterable
 from copy import copy
+from functools import partial
 from typing import Any
 
 from dengine._local.iterators import EngineRangeIterator
@@ -16,6 +17,7 @@ from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch
 from dengine._shared.async_streams import AsyncSharedWatch, AsyncStream, to_thread
 from dengine._shared.attachment import TIMEOUT_S, Attachment
 from dengine._shared.backend._async import AsyncSharedBackend
+from dengine._shared.calls import open_attachment
 from dengine._shared.messages import Role
 from dengine._shared.pins import AsyncRemotePin
 from dengine.config._load import from_table
@@ -57,7 +59,7 @@ class SharedEngine(AsyncSharedBackend, BaseEngine):
         attachment.usable = True  # not in the thread, after a `close`
         attachment.closed = CLOSED
         try:
-            await to_thread(attachment.open)
+            await to_thread(partial(open_attachment, attachment))
             self._set_defaults(attachment)  # it now has the options of the running node
             if attachment.has_connected:
                 await self._call("state", consistency="eventual")  # connects this event loop

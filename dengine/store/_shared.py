@@ -14,6 +14,7 @@ from dengine._recipes.interfaces import Watch
 from dengine._recipes.leases import Renewer
 from dengine._shared.attachment import TIMEOUT_S, Attachment
 from dengine._shared.backend._sync import SharedBackend
+from dengine._shared.calls import open_attachment
 from dengine._shared.messages import StoreState
 from dengine._shared.pins import RemotePin, WholeRange
 from dengine._shared.streams import SharedWatch
@@ -30,7 +31,7 @@ class SharedStore(SharedBackend, BaseStore):
     def __init__(self, attachment: Attachment) -> None:
         attachment.usable = True
         attachment.closed = "the store is closed"
-        attachment.open()
+        open_attachment(attachment)
         self._bind(attachment)
 
     def _bind(self, attachment: Attachment) -> None:

@@ -208,6 +208,8 @@ class Store(LocalStore, BaseStore):
             return
         try:
             self._closed = True
+            if self._runner is not None:
+                self._runner.log_state(self)
             self._shut_down()
         except BaseException:  # after Ctrl-C, no later call would sync or unlock the directory
             with contextlib.suppress(Error):

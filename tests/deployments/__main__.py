@@ -7,12 +7,12 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.deployments.cells import DEPLOYMENTS, RELOAD, run_cell
+from tests.deployments.cells import COLUMNS, run_cell
 from tests.deployments.changes import CHANGES
 
 
 def print_row(name: str, cells: list[str]) -> None:
-    print(" | ".join([f"{name:31}", *(f"{each:17}" for each in cells)]).rstrip(), flush=True)
+    print(" | ".join([f"{name:31}", *(f"{each:12}" for each in cells)]).rstrip(), flush=True)
 
 
 def outcome(name: str, deployment: str, snapshot: bool) -> str:
@@ -21,10 +21,9 @@ def outcome(name: str, deployment: str, snapshot: bool) -> str:
 
 
 def main(only: str = "") -> None:
-    columns = [*DEPLOYMENTS, RELOAD]
-    print_row("without, with snapshots", columns)
+    print_row("without, with snapshots", COLUMNS)
     for name in (each for each in CHANGES if only in each):
-        pairs = [[outcome(name, column, each) for each in (False, True)] for column in columns]
+        pairs = [[outcome(name, column, each) for each in (False, True)] for column in COLUMNS]
         print_row(name, [", ".join(dict.fromkeys(pair)) for pair in pairs])
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import shutil
 import sys
 from contextlib import suppress
 from enum import StrEnum
@@ -10,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import dengine
-from dengine._system import logs
+from dengine._shared.machine_code import hash_of
 from dengine.errors import ConfigError, FormatError, RequestError, UnavailableError
 from tests.deployments.changes import Call, Change, Release
 from tests.deployments.nodes import (
@@ -32,14 +33,16 @@ DEPLOYMENTS = {
     "all back": (+1, +2, +3, -3, -2, -1, +1, +2, +3),
 }
 RELOAD = "reload"  # of the workers that share a node
+CLOSED, KILLED = "closed store", "killed store"  # it gets the new release, the old, and the new
+COLUMNS = [*DEPLOYMENTS, RELOAD, CLOSED, KILLED]
 
 
 class Outcome(StrEnum):
     AGREE = "ok"  # all nodes have every acknowledged effect
-    LEFTOVER = "leftover"  # the same, but one has saved data that no query reads, and logs an error
     REFUSED = "refused"  # a node refused a release, and the previous one healed it
-    WARNED = "warned"  # a field was lost, or old code kept running, with a warning
-    SILENT = "SILENT"  # the same without a warning
+    DIFFERENT = "DIFFERENT"  # the hashes of the nodes' states differ
+    LOST = "LOST"  # an acknowledged effect is gone or has changed
+    OLD_CODE = "OLD CODE"  # a new worker was served by the old release
 
 
 class Callers:
@@ -124,13 +127,13 @@ async def deploy(
             await nodes.snapshot(i)
 
     if not is_intact:
-        return Outcome.WARNED if "lacks the field" in await nodes.log() else Outcome.SILENT
-    if was_refused:
-        return Outcome.REFUSED
-    return Outcome.LEFTOVER if await nodes.states_differ() else Outcome.AGREE
+        return Outcome.LOST
+    if await nodes.states_differ():
+        return Outcome.DIFFERENT
+    return Outcome.REFUSED if was_refused else Outcome.AGREE
 
 
-async def reload(root: Path, messages: list[str], change: Change, snapshot: bool) -> Outcome:
+async def reload(root: Path, change: Change, snapshot: bool) -> Outcome:
     """Replace a worker as uvicorn does on SIGHUP, and then close the store everywhere."""
     callers = Callers(change)
 
@@ -141,28 +144,62 @@ async def reload(root: Path, messages: list[str], change: Change, snapshot: bool
         )
 
     outcome = Outcome.AGREE
+    running = change.old
     async with worker(change.old) as old:
         await callers.call_all(old)
+        old_seats = old.machine("seats")
         try:
             async with worker(change.new) as new:
+                source = await new.machine("seats").source()
+                if hash_of([source.encode()]) != hash_of([change.new.source.encode()]):
+                    return Outcome.OLD_CODE
+                running = change.new if source != change.old.source else change.old
                 await callers.call_all(new)
-            if change.new.source != change.old.source:  # the helper still runs the old code
-                await logs.delivered()
-                is_told = any("close the store in all processes" in each for each in messages)
-                outcome = Outcome.WARNED if is_told else Outcome.SILENT
         except ConfigError as error:
-            assert "close it in all processes" in str(error)  # noqa: PT017
+            assert "close it in all" in str(error) or "data is intact" in str(error)  # noqa: PT017
             outcome = Outcome.REFUSED
+        assert await old_seats.all()
     if snapshot:
-        with dengine.open(root / "data", machines=instances(change.old, root)) as store:
+        with dengine.open(root / "data", machines=instances(running, root)) as store:
             store.snapshot()
     for release in (change.new, change.old):
         with suppress(FormatError):
             async with worker(release) as last:
                 await callers.call_all(last)
-                return outcome if await callers.has_all_effects(last, release) else Outcome.SILENT
+                return outcome if await callers.has_all_effects(last, release) else Outcome.LOST
         outcome = Outcome.REFUSED
     raise AssertionError("neither release opens the store")
+
+
+async def restart_store(root: Path, change: Change, is_killed: bool, snapshot: bool) -> Outcome:
+    """Deploy to a single node. A copy of its open directory is what a kill would leave."""
+    callers = Callers(change)
+    data = root / "data"
+
+    async def use(release: Release) -> bool:
+        machines = instances(release, root)
+        async with dengine.Engine.open(data, loop="current", machines=machines) as engine:
+            await callers.call_all(engine)
+            if snapshot:
+                await engine._node.take_snapshot()
+            is_intact = await callers.has_all_effects(engine, release)
+            if is_killed:
+                shutil.copytree(data, root / "killed")
+        if is_killed:
+            shutil.rmtree(data)
+            (root / "killed").rename(data)
+        return is_intact
+
+    previous = change.old
+    for release in (change.old, change.new, change.old, change.new):
+        try:
+            if not await use(release):
+                return Outcome.LOST
+        except FormatError as error:
+            assert "data is intact" in str(error)  # noqa: PT017
+            return Outcome.REFUSED if await use(previous) else Outcome.LOST
+        previous = release
+    return Outcome.AGREE
 
 
 def run_cell(root: Path, change: Change, deployment: str, snapshot: bool) -> Outcome:
@@ -170,7 +207,9 @@ def run_cell(root: Path, change: Change, deployment: str, snapshot: bool) -> Out
 
     async def main() -> Outcome:
         if deployment == RELOAD:
-            return await reload(root, messages, change, snapshot)
+            return await reload(root, change, snapshot)
+        if deployment in (CLOSED, KILLED):
+            return await restart_store(root, change, deployment == KILLED, snapshot)
         nodes = Engines(root, messages)
         async with running(nodes, change.old):
             return await deploy(nodes, Callers(change), change, DEPLOYMENTS[deployment], snapshot)

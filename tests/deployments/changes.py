@@ -1,12 +1,16 @@
-"""Pairs of releases of an application: each change that docs/machines.md allows, and its reverse.
+"""Pairs of releases of an application: changes that docs/machines.md allows, and mistakes.
 
 Every command takes the name of a new seat, and returns what the query `all` will report for it.
 """
 
 from dataclasses import dataclass, replace
 
+from tests.machines.programs import hash_in
+
 FIRST = """
-import dataclasses, msgspec, pydantic, dengine
+import dataclasses, pathlib, msgspec, pydantic, dengine
+
+SOURCE = pathlib.Path(__file__).read_text()
 
 @dataclasses.dataclass
 class Booking:
@@ -37,6 +41,10 @@ class Seats(dengine.Machine):
     @dengine.query
     def all(self) -> dict:
         return {seat: self.describe(seat) for seat in self.taken}
+
+    @dengine.query
+    def source(self) -> str:
+        return SOURCE
 
 class Standing(Seats):
     pass
@@ -82,6 +90,15 @@ class Change:
 
 def edit(old: Release, *edits: tuple[str, str], call: Call | None = None) -> Change:
     return Change(old, old.edited(*edits), call)
+
+
+def declared(change: Change, name: str) -> Change:
+    """Declare that the edit of a command changes nothing."""
+    hashes = "-".join(hash_in(each.source, name) for each in (change.old, change.new))
+    plain, marked = (
+        f"command{each}\n    def {name}(" for each in ("", f'(same_effect="{hashes}")')
+    )
+    return replace(change, new=change.new.edited((plain, marked)))
 
 
 BASE = Release()
@@ -141,15 +158,26 @@ ADDITIONS = {
         for name, old in RECORDS.items()
     },
 }
+FIX = edit(BASE, ("self.taken.pop(seat)", 'Booking(who="nobody")'), call=Call("block"))
+ARGUMENT = edit(
+    BASE,
+    (BOOK, BOOK.replace("Booking)", 'Booking, by: str = "")') + "        booking.who += by\n"),
+    call=Call("book", (ANN, " by bob")),
+)
+TITLED = BASE.edited(
+    ("self.taken = {}\n", 'self.taken = {}\n        self.title = "dr "\n'),
+    (BOOK, BOOK + "        booking.who = self.title + booking.who\n"),
+)
+RENAMED = [("    who: str\n", '    name: str = ""\n'), ("booking.who}", "booking.name}")]
 CHANGES = {
-    "fix an exception": edit(
-        BASE, ("self.taken.pop(seat)", 'Booking(who="nobody")'), call=Call("block")
-    ),
-    "add an argument": edit(
-        BASE,
-        (BOOK, BOOK.replace("Booking)", 'Booking, by: str = "")') + "        booking.who += by\n"),
-        call=Call("book", (ANN, " by bob")),
-    ),
+    "edit a comment": edit(BASE, (BOOK, BOOK + '        """Books a seat."""  # for good\n\n')),
+    "edit a body": edit(BASE, (BOOK, BOOK + "        booking.who = booking.who.title()\n")),
+    "change an initial value": edit(TITLED, ('"dr "', '"prof "')),
+    **{f"rename {name} field": edit(old, *RENAMED) for name, old in RECORDS.items()},
+    "fix an exception": FIX,
+    "fix an exception, declared": declared(FIX, "block"),
+    "add an argument": ARGUMENT,
+    "add an argument, declared": declared(ARGUMENT, "book"),
     "add a version": edit(BASE, version_2("booking.who = booking.who.title()")),
     "add a command": edit(
         BASE,

@@ -135,7 +135,7 @@ class Engines:
 
 
 class Servers:
-    """`dengine serve` processes."""
+    """`dengine serve` processes. Node 2 is always killed, and the others stop cleanly."""
 
     def __init__(self, root: Path) -> None:
         self.cluster = Cluster(root)
@@ -159,7 +159,7 @@ class Servers:
 
     async def stop(self, i: int) -> None:
         if self.cluster.nodes[i].process is not None:
-            await asyncio.to_thread(self.cluster.terminate, i)
+            await asyncio.to_thread(self.cluster.kill if i == 2 else self.cluster.terminate, i)
 
     async def snapshot(self, i: int) -> None:
         port = self.cluster.nodes[i].health

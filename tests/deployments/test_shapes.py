@@ -67,7 +67,7 @@ class Program:
     def encode(self, announcement, more=""):
         """Encode a call while node 2 has this announcement."""
         versions = self.machines.versions
-        versions.record(2, announcement)
+        self.machines.record(2, announcement)
         versions.agree(1, [1, 2])
         order = eval(self.call % ("tea", more), self.method.function.__globals__)
         return self.method.encode([order], {}, versions.unknown[KEY])
@@ -92,8 +92,6 @@ def test_new_field_with_the_name_of_an_old_one(tmp_path, line, order, lines):
     with pytest.raises(RequestError, match="not all nodes run a program that has"):
         new.encode(old.announcement(), ", note='new'")
     assert b"new" in new.encode(new.announcement(), ", note='new'")
-    assert old.machines.downgrade.unsupported(new.announcement())
-    assert not new.machines.downgrade.unsupported(old.announcement())
 
 
 @pytest.mark.parametrize("line", CLASSES)
@@ -105,8 +103,6 @@ def test_new_field_of_a_renamed_class(tmp_path, line):
         assert old.method.decode(new.encode(old.announcement())) == old.method.decode(before)
     with pytest.raises(RequestError, match="not all nodes run a program that has"):
         new.encode(old.announcement(), ", note='new'")
-    assert old.machines.downgrade.unsupported(new.announcement())
-    assert not new.machines.downgrade.unsupported(old.announcement())
 
 
 def test_nan_is_not_taken_for_a_new_value(tmp_path):
@@ -116,7 +112,7 @@ def test_nan_is_not_taken_for_a_new_value(tmp_path):
     old = MachineSet(instances(Release(source), tmp_path))
     source = source.replace("list[float]", "list[float]\n    price: float = 0.0")
     new = MachineSet(instances(Release(source), tmp_path))
-    new.versions.record(2, old.versions.announcement())
+    new.record(2, old.versions.announcement())
     new.versions.agree(1, [1, 2])
     method, unknown = new.method("seats", "place"), new.versions.unknown[KEY]
     assert method.encode([{"note": "", "lines": [math.nan]}], {}, unknown)
@@ -141,5 +137,3 @@ def test_renamed_class_or_a_shape_without_classes_lacks_nothing(tmp_path, monkey
     assert without_classes[KEY.decode()] == ["0", "lines", "note", "sku"]
     for announcement in (old.announcement(), without_classes):
         assert new.encode(announcement) == new.encode(new.announcement())
-        new.machines.downgrade.record(2, announcement)
-        assert new.machines.downgrade.lost == new.machines.downgrade.older_nodes == set()

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.deployments.cells import DEPLOYMENTS, RELOAD, Callers, Outcome, deploy, run_cell
+from tests.deployments.cells import COLUMNS, DEPLOYMENTS, KILLED, Callers, Outcome, deploy, run_cell
 from tests.deployments.changes import CHANGES
 from tests.deployments.nodes import IDS, Servers, running
 
@@ -14,6 +14,10 @@ QUICK = {
     ("add struct field", "one back", True),
     ("add unused machine", "canary", True),
     ("add a version", "one back", False),
+    ("edit a body", "canary", True),
+    ("edit a body", KILLED, False),
+    ("change an initial value", "canary", False),
+    ("change an initial value", KILLED, False),
 }
 
 
@@ -32,9 +36,9 @@ def read_outcomes():
 OUTCOMES = read_outcomes()
 
 
-def test_table_is_complete_and_has_no_silent_loss():
-    assert len(OUTCOMES) == len(CHANGES) * len([*DEPLOYMENTS, RELOAD]) * 2
-    assert Outcome.SILENT not in OUTCOMES.values()
+def test_table_is_complete_and_has_no_loss():
+    assert len(OUTCOMES) == len(CHANGES) * len(COLUMNS) * 2
+    assert {*OUTCOMES.values()} == {Outcome.AGREE, Outcome.REFUSED}
 
 
 @pytest.mark.parametrize(
@@ -55,6 +59,8 @@ def test_cell(tmp_path, change, deployment, snapshot):
         ("add dataclass field", "all back", False),
         ("add model field, state only", "rolling", True),
         ("add struct field", "one back", True),
+        ("edit a body", "rolling", False),
+        ("change an initial value", "rolling", False),
     ],
 )
 def test_servers_under_load(tmp_path, change, deployment, snapshot):

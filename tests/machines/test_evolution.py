@@ -1,12 +1,13 @@
 """Five changes to a program, each deployed by a rolling restart of a cluster under load."""
 
+import re
 import threading
 from collections import Counter
 
 import pytest
 
 from dengine import Client, errors
-from tests.machines.programs import WAIT_S, Programs
+from tests.machines.programs import WAIT_S, Programs, hash_in
 from tests.support.cluster import eventually, request
 
 FIRST = """
@@ -21,7 +22,7 @@ class Bank(dengine.Machine):
     def __init__(self):
         self.accounts = {"ann": 0}
 
-    @dengine.command
+    @dengine.command(same_effect="")
     def pay_in(self, account: str, payment: Payment) -> int:
         self.accounts[account] += payment.amount
         return self.accounts[account]
@@ -50,7 +51,7 @@ CHANGES = {
         "+= payment.amount",
         "+= payment.amount - payment.fee",
     ),
-    "a command renamed": ("command\n    def pay_in", 'command(formerly="pay_in")\n    def deposit'),
+    "a command renamed": (")\n    def pay_in", ', formerly="pay_in")\n    def deposit'),
     "a command retired": ("command\n    def bonus", "command(retired=True)\n    def bonus"),
 }
 
@@ -109,6 +110,9 @@ def test_balances_are_correct_after_five_rolling_upgrades(tmp_path):
                 for old, new in zip(edits[::2], edits[1::2], strict=True):
                     assert program.count(old) == 1
                     program = program.replace(old, new)
+                if "def pay_in" in program:
+                    declared = f'effect="{hash_in(FIRST, "pay_in")}-{hash_in(program, "pay_in")}"'
+                    program = re.sub('effect=".*"', declared, program)
                 for i in cluster.nodes:
                     cluster.terminate(i)
                     cluster.install(i, program)

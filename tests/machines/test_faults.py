@@ -204,8 +204,10 @@ def test_failing_save_is_logged_rarely_and_commands_continue(
     notes = Notes()
     with opened(tmp_path / "s", notes=notes) as store:
         runner = store._runner.runner
-        runner.quick, runner.saved_bytes, notes.save_fails = quick, 1, True
         called = store.machine("notes")
+        store._runner.announce(store)
+        runner.quick, runner.saved_bytes, notes.save_fails = quick, 1, True
+        runner.loads_per_save = 0
         called.draw()
         eventually("a save was attempted", lambda: runner.finished_saves or caplog.records, WAIT_S)
         for _ in range(50):
@@ -214,7 +216,7 @@ def test_failing_save_is_logged_rarely_and_commands_continue(
             called.fail()
         assert called.count() == 51
     lines = [each.message for each in caplog.records if "could not be saved" in each.message]
-    assert len(lines) == 2  # after the first command and the failed one
+    assert len(lines) == 3  # after the first command and the failed one, and when it closes
     assert all("saving is disabled" in each for each in lines)
     with opened(tmp_path / "s", notes=Notes()) as store:
         assert store.machine("notes").count() == 51
@@ -285,6 +287,7 @@ def test_commands_are_refused_while_too_many_cannot_be_saved(
     monkeypatch.setattr("dengine._machines.runner.QUICK_S", math.inf)
     notes = Notes()
     with opened(tmp_path / "s", notes=notes) as store:
+        store._runner.is_announced = True  # so that the log has only these commands
         store._runner.runner.saved_bytes, notes.save_fails = 1, True
         for _ in range(10):
             store.machine("notes").draw("x" * 1000)
@@ -335,9 +338,9 @@ def test_members_agree_on_the_newest_common_command_version() -> None:
         return found["new.draw"], found["new.extra"], found["new.pay_in"]
 
     assert agreed() == (2, 1, 1)  # no announcements: the oldest versions
-    runner.versions.record(2, versions)
+    runner.record(2, versions)
     assert runner.versions.agreed == {}
-    runner.versions.record(3, {"new.draw": [1, 2], "new.pay_in": [1]})
+    runner.record(3, {"new.draw": [1, 2], "new.pay_in": [1]})
     assert agreed() == (2, 0, 1)
-    runner.versions.record(3, versions)
+    runner.record(3, versions)
     assert agreed() == (3, 1, 1)

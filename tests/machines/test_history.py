@@ -18,6 +18,7 @@ import dengine
 from dengine import errors
 from dengine._machines import serialization
 from tests.contract.blocking import Blocking, loop_in_thread
+from tests.machines.programs import as_if_killed, declare
 from tests.support.cluster import Cluster
 from tests.support.engines import run, three
 from tests.support.processes import in_fork
@@ -76,10 +77,14 @@ class Without(Till):
     pay = None
 
 
+for edited in (Lenient.pay, Strict.pay, Retyped.pay, Renamed.settle, Retired.pay):
+    declare(edited, Till.pay)
+
+
 @pytest.fixture(params=["Store", "Engine"])
 def opened(request, tmp_path):
     """Return a function that opens the same directory with a given machine class."""
-    with loop_in_thread() as loop:
+    with loop_in_thread() as loop, as_if_killed():
         yield (
             lambda kind: (
                 dengine.open(tmp_path, machines={"till": kind()})
@@ -127,11 +132,14 @@ def test_failure_is_durable_once_reported(tmp_path, amount):
 @pytest.mark.long
 def test_verdict_read_after_its_command_has_run(tmp_path):
     """The log is applied in slices, and the state is saved between them."""
-    with dengine.open(tmp_path, strategy="MemFirst", machines={"till": (till := Till())}) as db:
+    with as_if_killed(), pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Till, "REFUSALS_CHANGE_NOTHING", True)
+        db = dengine.open(tmp_path, strategy="MemFirst", machines={"till": (till := Till())})
         paid = till.paid
         for _ in range(3000):
             pay(db, 1, -1)
             assert till.paid is paid, "a refusal must not reload the state and replay the log"
+        db.close()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("dengine._machines.runner.SAVED_BYTES", 1)
         with dengine.open(tmp_path, machines={"till": Lenient()}) as db:

@@ -16,6 +16,7 @@ import pytest
 import dengine
 from dengine._machines.base import builtins, methods_of
 from dengine._machines.serialization import dumps, loads
+from tests.machines.programs import as_if_killed, declare
 
 T = TypeVar("T")
 
@@ -205,7 +206,8 @@ def test_replayed_calls_do_not_share_the_default_of_a_new_argument(tmp_path):
             tags.append(order.size)
             self.all.append(tags)
 
-    with dengine.open(tmp_path, machines={"m": Orders()}) as db:
+    declare(Tagged.place, Orders.place)
+    with as_if_killed(), dengine.open(tmp_path, machines={"m": Orders()}) as db:
         db.machine("m").place(Order(1))
         db.machine("m").place(Order(2))
     with dengine.open(tmp_path, machines={"m": (orders := Tagged())}):

@@ -2,13 +2,18 @@
 
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
+from functools import reduce
+from typing import Any
+from uuid import UUID, uuid4
 
 import pytest
-from pydantic import BaseModel, FutureDatetime, SecretStr
+from pydantic import BaseModel, Field, FutureDatetime, SecretStr
 
 import dengine
 from dengine import errors
 from dengine._machines.base import ENCODER, methods_of
+from dengine._machines.serialization import can_save
+from dengine._machines.shapes import UNSET
 from tests.support.cluster import Cluster
 
 
@@ -27,6 +32,12 @@ class Changes(BaseModel):
     start: FutureDatetime | None = None
 
 
+class Settings(BaseModel):
+    is_public: bool = True
+    tags: list[str] = []
+    id: UUID = Field(default_factory=uuid4)
+
+
 class Login(BaseModel):
     password: SecretStr
 
@@ -36,6 +47,15 @@ class Profile(dengine.Machine):
     def change(self, changes: Changes) -> str:
         self.last = changes
         return f"{type(changes.owner).__name__} {changes.model_dump(exclude_unset=True)}"
+
+    @dengine.command
+    def configure(self, all: dict[int, list[Settings]]) -> list[list[str]]:
+        self.last = all
+        return [sorted(each.model_fields_set) for each in all[7]]
+
+    @dengine.command
+    def keep(self, document: Any) -> None:
+        self.last = document
 
     @dengine.command
     def login(self) -> Login:
@@ -76,6 +96,33 @@ def test_a_partial_update_erases_nothing(db, kind):
     given = {"contacts": [{"name": "Eve"}, {"email": None}]}
     for changes in (Changes(**given), given):
         assert db.machine("m", kind).change(changes) == f"NoneType {given}"
+
+
+@pytest.mark.parametrize("kind", [Profile, None])
+def test_a_field_with_any_default_stays_unset(db, kind):
+    given = [{"is_public": True}, {"tags": []}]
+    assert db.machine("m", kind).configure({7: given}) == [["is_public"], ["tags"]]
+    models = [Settings(**each, id=uuid4()) for each in given]
+    assert db.machine("m", kind).configure({7: models}) == [["id", "is_public"], ["id", "tags"]]
+
+
+def test_the_log_has_the_values_of_unset_fields_and_no_paths_for_a_member_of_0_9():
+    method, given = methods_of(Profile)["configure"], {7: [Settings()]}
+    [found] = method.decode(data := method.encode([given], {}))
+    assert (found[7][0].id, found[7][0].model_fields_set) == (given[7][0].id, set())
+    assert b"is_public\xc3" in data
+    assert method.encode([given], {}, {UNSET}) == ENCODER.encode([given])
+
+
+@pytest.mark.parametrize("depth", [100, 400, 480, 600])
+def test_a_deep_argument_is_refused_or_can_be_saved(db, depth):
+    document = reduce(lambda inner, _: {"a": inner}, range(depth), 1)
+    try:
+        db.machine("m").keep(document)
+    except errors.RequestError as error:
+        assert depth > 100 and "too deeply" in str(error)  # noqa: PT017, PT018
+    else:
+        assert can_save([[document]])
 
 
 @pytest.mark.parametrize("kind", [Profile, None])

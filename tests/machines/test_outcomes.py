@@ -8,7 +8,7 @@ import pytest
 
 import dengine
 from dengine import errors
-from dengine._machines import agreement
+from dengine._machines import agreement, async_runner
 from dengine._model.outcomes import failure
 from tests.support.engines import run, three, until
 from tests.support.processes import in_fork
@@ -91,12 +91,12 @@ def test_success_is_durable_once_reported(tmp_path):
         async with dengine.Engine.open(tmp_path / "engine", machines={"stock": Stock()}) as engine:
             os._exit(await engine.machine("stock").add() - 1)
 
+    def add_to_store_and_die():
+        with dengine.open(tmp_path / "store", machines={"stock": Stock()}) as store:
+            os._exit(store.machine("stock").add() - 1)
+
     in_fork(lambda: asyncio.run(add_and_die()))
-    in_fork(
-        lambda: os._exit(
-            dengine.open(tmp_path / "store", machines={"stock": Stock()}).machine("stock").add() - 1
-        )
-    )
+    in_fork(add_to_store_and_die)
     for directory in (tmp_path / "engine", tmp_path / "store"):
         with pytest.raises(errors.FormatError, match=r"stock\.add/1 has succeeded"):
             dengine.open(directory, machines={"stock": Broken()})
@@ -228,7 +228,7 @@ def test_program_that_breaks_while_it_runs_copies_the_state(tmp_path):
 
 def test_announcement_is_repeated_when_there_is_space_again(tmp_path, monkeypatch):
     def refuse_once(*_):
-        monkeypatch.setattr(agreement.Agreement, "send", send)
+        monkeypatch.setattr(async_runner, "propose_once", propose_once)
         raise failure("DISK_FULL")
 
     async def main():
@@ -236,8 +236,8 @@ def test_announcement_is_repeated_when_there_is_space_again(tmp_path, monkeypatc
             await engine._runner.announcing
             assert engine._runner.versions.is_announced(1)
 
-    send = agreement.Agreement.send
-    monkeypatch.setattr(agreement.Agreement, "send", refuse_once)
+    propose_once = async_runner.propose_once
+    monkeypatch.setattr(async_runner, "propose_once", refuse_once)
     monkeypatch.setattr("dengine._machines.async_runner.ANNOUNCE_RETRY_S", 0)
     run(main())
 

@@ -131,7 +131,7 @@ def test_program_without_the_machine_is_refused_and_changes_nothing(tmp_path: Pa
     for _ in range(2):
         with pytest.raises(errors.FormatError, match="this program defines none"):
             dengine.open(tmp_path / "s")
-        with pytest.raises(errors.FormatError, match=r"ledger\.pay_in/1, which this program lacks"):
+        with pytest.raises(errors.FormatError, match=r"\['ledger'\], which this program lacks"):
             dengine.open(tmp_path / "s", machines={"book": Ledger()})
     with opened(tmp_path / "s") as store:
         assert store.machine("ledger").balance("ann") == 10
@@ -185,6 +185,8 @@ import dengine, sys
 from tests.machines.ledger import Ledger
 
 class Late(Ledger):
+    REFUSALS_CHANGE_NOTHING = True
+
     @dengine.command
     def late(self) -> None:
         self.moves += 1

@@ -47,7 +47,8 @@ NEW = OLD.replace(
 
     @write.was(1)
     def write_1(self, line: str) -> int:
-        return self.__class__.write.function(self, line)
+        self.lines.append(line)
+        return len(self.lines)
 
     @dengine.command
     def strike(self) -> int:

@@ -2218,16 +2218,16 @@ MUTANTS = {
         ("tests/client/test_put_groups.py::test_metrics_count_each_call",),
     ),
     1579: Mutant(
-        "a node that was rolled back saves its state",
+        "a logged command runs with an edited source",
         "State machines",
-        (
-            "tests/deployments/test_rollback.py::test_commands_are_kept_across_snapshots_and_restarts",
-        ),
+        ("tests/machines/test_edits.py",),
     ),
     1580: Mutant(
-        "a node that was rolled back keeps commands without limit",
+        "a canary announces an edited command",
         "State machines",
-        ("tests/deployments/test_rollback.py::test_kept_commands_are_bounded",),
+        (
+            "tests/deployments/test_rollback.py::test_canary_with_an_edit_stops_until_it_is_declared",
+        ),
     ),
     1581: Mutant(
         "an undo replays in the latest decimal context",
@@ -2240,47 +2240,37 @@ MUTANTS = {
         ("tests/machines/test_decimal.py",),
     ),
     1583: Mutant(
-        "a node that never announced keeps no commands",
+        "the log is replayed from another initial value",
         "State machines",
-        (
-            "tests/deployments/test_rollback.py::test_node_that_never_announced_compares_with_its_peers",
-        ),
+        ("tests/deployments/test_rollback.py::test_all_nodes_restart_with_another_initial_value",),
     ),
     1584: Mutant(
-        "fields in the state of a peer are not kept",
+        "the state that a store logged when it closed is ignored",
         "State machines",
-        (
-            "tests/deployments/test_rollback.py::test_state_of_a_peer_is_kept_although_it_shows_no_earlier_announcement",
-        ),
+        ("tests/machines/test_edits.py",),
     ),
     1585: Mutant(
-        "a node that was rolled back sends its state at once",
-        "State machines",
-        ("tests/deployments/test_rollback.py::test_intact_nodes_send_their_state_first",),
+        "a refused command is not undone", "State machines", ("tests/machines/test_refusals.py",)
     ),
     1586: Mutant(
-        "a snapshot with kept commands is not replaced",
+        "a refusal is undone although a member does not do so",
         "State machines",
-        (
-            "tests/deployments/test_rollback.py::test_snapshot_is_written_again_when_no_member_has_the_field",
-        ),
+        ("tests/machines/test_refusals.py::test_all_nodes_undo_or_none_does",),
     ),
     1587: Mutant(
-        "a snapshot with kept commands is not replaced after a restart",
+        "a node whose state differs keeps serving",
         "State machines",
-        (
-            "tests/deployments/test_rollback.py::test_snapshot_is_written_again_when_no_member_has_the_field",
-        ),
+        ("tests/machines/test_votes.py",),
     ),
     1588: Mutant(
         "a field of the saved state is dropped in silence",
         "State machines",
-        ("tests/deployments/test_fields.py::test_dropped_field_gets_one_warning",),
+        ("tests/deployments/test_fields.py::test_value_is_dropped_only_on_request",),
     ),
     1589: Mutant(
         "a field in the log is dropped in silence",
         "State machines",
-        ("tests/deployments/test_fields.py::test_dropped_field_gets_one_warning",),
+        ("tests/deployments/test_fields.py::test_value_is_dropped_only_on_request",),
     ),
     1590: Mutant(
         "a machine that is in use may be skipped",
@@ -2298,11 +2288,9 @@ MUTANTS = {
         "a command sees the node's clock", "State machines", ("tests/machines/test_time.py",)
     ),
     1593: Mutant(
-        "a node that was rolled back records outcomes",
+        "a field with a default counts as set in a command",
         "State machines",
-        (
-            "tests/deployments/test_rollback.py::test_outcome_that_depends_on_the_field_is_decided_by_nodes_that_have_it",
-        ),
+        ("tests/machines/test_models.py::test_a_field_with_any_default_stays_unset",),
     ),
     1594: Mutant(
         "a postponed range reads a later revision",

@@ -1,8 +1,12 @@
 """State machines in directories and clusters that the previous release shares with this version."""
 
+import itertools
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
-from dengine import Client
+from dengine import Client, Refused
 from tests.deployments.changes import ANN, CHANGES, FIELD, RECORDS
 from tests.deployments.nodes import install
 from tests.released.versions import OLD, PREVIOUS, THIS, Mixed, run
@@ -80,3 +84,88 @@ def test_mixed_cluster_reports_only_a_real_divergence(tmp_path, is_deterministic
             eventually("all report it", lambda: all(alarms()), 20)
     assert alarms() == [not is_deterministic] * 3
     assert not any("another release" in node.log.read_text() for node in cluster.nodes.values())
+
+
+TICKETS = """
+import dengine, pydantic
+class Wish(pydantic.BaseModel):
+    number: int
+    is_urgent: bool = False
+class Tickets(dengine.Machine):
+    def __init__(self):
+        self.sold, self.tries, self.fields = [], 0, 0
+    @dengine.command
+    def buy(self, wish: Wish, padding: str) -> None:
+        self.tries += 1
+        self.fields += len(wish.model_fields_set)
+        if wish.number % 3 == 0:
+            raise dengine.Refused(f"{wish.number} is sold out")
+        self.sold.append(wish.number)
+    @dengine.query
+    def all(self) -> tuple[list[int], int, int]:
+        return self.sold, self.tries, self.fields
+"""
+
+
+def test_upgrade_under_load_undoes_refusals_once_no_member_has_the_previous_release(tmp_path):
+    """The padding makes the nodes compare their states at each stage."""
+
+    def buy(client):
+        number = next(numbers)
+        try:
+            client.machine("tickets").buy({"number": number}, "x" * 200_000)
+            sold.append(number)
+        except Refused as error:
+            assert "sold out" in str(error) or "was refused" in str(error)  # noqa: PT017
+
+    def keep_buying():
+        with Client(addresses, timeout=30) as client:
+            while not done.is_set() and len(sold) < 100_000:
+                buy(client)
+
+    def state():
+        found = []
+        for address in addresses:
+            with Client(address, timeout=30) as one:
+                found.append(one.machine("tickets").all())
+        assert found[0][0] == sold
+        assert found == found[:1] * 3
+        return found[0]
+
+    def under_load(action):
+        done.clear()
+        with ThreadPoolExecutor(1) as pool:
+            load = pool.submit(keep_buying)
+            try:
+                action()
+                goal = len(sold) + 70
+                eventually("it makes progress", lambda: len(sold) > goal or load.done(), 60)
+            finally:
+                done.set()
+        load.result()
+        return state()
+
+    def upgrade(i):
+        cluster.terminate(i)
+        cluster.trees[i] = THIS
+        cluster.restart(i)
+
+    settings = {"machines": {"tickets": "app:Tickets"}}
+    cluster = Mixed(tmp_path, dict.fromkeys((1, 2, 3), OLD), settings=settings)
+    for node in cluster.nodes.values():
+        (node.directory / "app.py").write_text(TICKETS)
+    addresses = [f"127.0.0.1:{node.http}" for node in cluster.nodes.values()]
+    numbers, sold, done = itertools.count(), [], threading.Event()
+    with cluster:
+        under_load(lambda: None)
+        for i in (1, 2):
+            _, tries, fields = under_load(lambda i=i: upgrade(i))
+            assert fields == 2 * tries > 2 * sold[-1]  # no field is unset, and no refusal undone
+        before, tries, fields = under_load(lambda: upgrade(3))
+        after, *counts = under_load(lambda: None)
+        new = len(after) - len(before)
+        assert counts == [tries + new, fields + new]
+        cluster.kill(1, 2, 3)
+        cluster.start(1, 2, 3)
+        assert state() == [after, *counts]
+    assert not [node for node in cluster.nodes.values() if "differ" in node.log.read_text()]

@@ -65,6 +65,7 @@ class Machines:
         """Attach a new state machine to a node that has just started."""
         runner = self.runners[node] = Runner({NAME: Book()})
         runner.saved_bytes = SAVED_BYTES
+        runner.loads_per_save = 0  # or real time would decide when it saves
         attach_runner(driver, lambda: self.run(node, driver))
         if get_machine_log(driver).state_number:
             self.cluster.count("machines: start from a saved state")

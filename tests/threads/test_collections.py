@@ -8,6 +8,7 @@ import dengine
 from dengine._core.calls import leases
 from dengine._core.calls.machines import build_command, get_machine_log, propose_sync
 from dengine._recipes.lease_state import BaseLease, Renewals
+from tests.machines.programs import as_if_killed
 from tests.support.engines import run
 from tests.support.processes import child, finish
 from tests.threads.points import collection_points
@@ -16,7 +17,12 @@ from tests.threads.tally import Tally
 
 @pytest.fixture
 def db(tmp_path):
-    with dengine.open(tmp_path / "data", strategy="MemFirst", machines={"tally": Tally()}) as db:
+    """Tests change its log behind the runner's back, so that must not run when it closes."""
+    machines = {"tally": Tally()}
+    with (
+        as_if_killed(),
+        dengine.open(tmp_path / "data", strategy="MemFirst", machines=machines) as db,
+    ):
         yield db
 
 
@@ -28,7 +34,10 @@ def with_debug_allocator(monkeypatch, function, *arguments):
 
 
 def read_commands_while_they_grow(directory):
-    with dengine.open(directory, strategy="MemFirst", machines={"tally": Tally()}) as db:
+    with (
+        as_if_killed(),
+        dengine.open(directory, strategy="MemFirst", machines={"tally": Tally()}) as db,
+    ):
         log, command = get_machine_log(db._driver), build_command(b"tally.add/1", b"\x90")
 
         def append():

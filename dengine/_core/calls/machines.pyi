@@ -62,6 +62,3 @@ def get_machine_log(driver: Driver) -> MachineLog:
 
 def members(driver: Driver) -> list[int]:
     """Return the IDs of all members."""
-
-def voters(driver: Driver) -> dict[int, bool]:
-    """Map each voter's ID to whether this node is connected to it."""

@@ -12,7 +12,6 @@ from dengine._core.base.interfaces cimport OK, Outcome, unlikely
 from dengine._core.calls.engine cimport AsyncCall, EngineBase
 from dengine._core.calls.store cimport Call, LocalStore
 from dengine._core.node.driver cimport Driver
-from dengine._core.raft.members cimport VOTER
 from dengine._core.store.command cimport (MACHINE_COMMAND, encode_in_session, encode_keyed,
                                           encode_machine_command)
 from dengine._core.store.machine_log cimport HEADER_SIZE, SETTLED, MachineLog
@@ -153,10 +152,3 @@ def members(Driver driver not None) -> list[int]:
     cdef int i
     return [driver.core.members.id[i] for i in range(driver.core.members.count)
             if driver.core.members.flags[i]]
-
-
-def voters(Driver driver not None) -> dict[int, bool]:
-    """Map each voter's ID to whether this node is connected to it."""
-    cdef int i
-    return {driver.core.members.id[i]: bool(driver.core.contacts[i].up)
-            for i in range(driver.core.members.count) if driver.core.members.flags[i] & VOTER}

@@ -229,6 +229,12 @@ class Calls:
             in_session=True,
         )
 
+    async def do_machine_state(self, _: Call) -> tuple[bytes, int, list[int]]:
+        """Return what a process needs to try its own state machines before it restarts this one."""
+        assert self.server.runner is not None
+        runner = self.server.runner.runner
+        return await self.server.runner.in_loop(runner.dump), runner.node, runner.peers()
+
     # ------------------------------------------------------------------------------------ streams
     async def do_watch(
         self,

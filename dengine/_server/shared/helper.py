@@ -92,6 +92,9 @@ class Helper:
                 self.loop.call_later(CHECK_S, self.check, 0)
                 await self.stop.wait()
                 await self.node.resign()
+                if self.runner is not None and self.server is not None:
+                    self.server.close()
+                    await self.runner.finish(self.config.http.request_timeout_ms / 1000)
             finally:
                 stack.close()
                 await self.node.close()
@@ -141,9 +144,7 @@ class Helper:
             config.raft.read_consistency.default_consistency,
         )
         if self.runner is not None:
-            await asyncio.wrap_future(
-                asyncio.run_coroutine_threadsafe(self.runner.replay(self.engine), self.runner.loop)
-            )
+            await self.runner.replay_in_worker(self.engine)
             self.runner.start(self.engine)
         self.admission = create_admission(self.engine, node, config)
         if self.options.health is not None:
@@ -189,7 +190,7 @@ class Helper:
         elif not self.node.directory.has_socket():
             self.shut_down("because its socket was removed")
         elif is_reserved(self.files):
-            self.shut_down("to make way for `dengine serve`")
+            self.shut_down("to make way for `dengine serve`, or for new state machines")
         else:
             rotate_log(self.files)
         self.loop.call_later(CHECK_S, self.check, idle)
@@ -257,6 +258,7 @@ def preload(options: Options) -> None:
         import_module("tempfile")
     if options.settings["machines"]:
         import_module("dengine._machines.worker")
+        import_module("dengine._shared.machine_code")
     if options.health is not None:
         import_module("dengine._server.health_port")
         page = import_module("dengine._server.http.page")

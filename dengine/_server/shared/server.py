@@ -80,6 +80,13 @@ class SharedServer(ServerState):
             "layout": layout(),
             "sources": {} if runner is None else runner.versions.sources,
         }
+        if runner is not None:
+            from dengine._shared.machine_code import code_of  # rarely needed
+
+            machines = runner.runner.machines
+            self._description["code"] = {
+                name: code_of(type(each)) for name, each in machines.items()
+            }
         assert node.driver.snapshots.on_snapshot is not None  # set by its Directory
         self._start_snapshot = node.driver.snapshots.on_snapshot
         node.driver.snapshots.on_snapshot = self._before_snapshot
