@@ -17,6 +17,7 @@ from dengine._fsck.verify import Verification
 from dengine._model.names import (
     ADMIN_TOKEN_FILE,
     CLOCK_FILE,
+    HELPER_FILE,
     HOLDER_FILE,
     LOG_FILE,
     SERVED_FILE,
@@ -77,6 +78,7 @@ def list_files(found: Verification) -> tuple[list[str], list[str]]:
         elif name not in (
             ADMIN_TOKEN_FILE,
             CLOCK_FILE,
+            HELPER_FILE,
             HOLDER_FILE,
             SERVED_FILE,
             SOCKET_FILE,

@@ -4,6 +4,7 @@ ADMIN_TOKEN_FILE = "admin.token"  # the operator's access token, in the node's d
 SOCKET_FILE = "socket"  # in the data directory of a shared store or of `dengine serve`
 START_FILE = "start"  # locked while a process starts the node of a shared store
 SERVED_FILE = "dengine-serve"  # keeps `connect` from starting such a node
+HELPER_FILE = "dengine-helper"  # where the last helper found its state machines
 HOLDER_FILE = "lock.holder"  # renewed by the process that has the directory open, on FUSE and 9p
 LOG_FILE = "node.log"  # of the node of a shared store
 CLOCK_FILE = "clock"  # for the setting cluster.count_downtime

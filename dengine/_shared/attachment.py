@@ -186,6 +186,8 @@ class Attachment(Pool):
                     self.is_served = True
                     raise ServerDown from None
                 try:
+                    if not opening and self.options.settings["machines"]:
+                        self.options = self.options.with_saved_paths(self.directory)
                     if self._start(wait.elapsed_s(), self.check if opening else wait.check):
                         wait.extend_if_opening()
                         continue

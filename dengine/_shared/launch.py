@@ -179,16 +179,16 @@ def reap_if_adopted(pid: int) -> None:
             start_thread(threading.Thread(target=wait, name="dengine-reaper", daemon=True))
 
 
+def standard_first(path: list[str]) -> list[str]:
+    """Sort a `sys.path`, so that an application's types.py does not replace a standard module."""
+    standard = os.path.dirname(os.__file__)
+    return sorted(path, key=lambda each: each not in (standard, f"{standard}/lib-dynload"))
+
+
 def spawn(directory: str, channel: int) -> int:
     """Run the helper without fork(), which is unsafe or slow in many applications."""
     python = interpreter()
-    # The standard library comes first, or an application's types.py would replace its module.
-    standard = (
-        os.path.dirname(os.__file__),
-        os.path.join(os.path.dirname(os.__file__), "lib-dynload"),
-    )
-    entries = [each for each in sys.path if isinstance(each, str)]
-    path = os.pathsep.join(sorted(entries, key=lambda each: each not in standard))
+    path = os.pathsep.join(standard_first([each for each in sys.path if isinstance(each, str)]))
     try:
         return os.posix_spawn(
             python,

@@ -92,7 +92,7 @@ def reload(attachment: Attachment, own: Options) -> None:
             raise
         except Exception as error:  # the application's code may raise anything
             pass_interrupt(error)
-            attachment.reload_error = f"the new code could not start: {error}"
+            attachment.reload_error = f"the new code could not take over: {error}"
             log.error("%s keeps its old state machines; %s", printable(attachment.directory), error)
             return
         if attachment.process == process:

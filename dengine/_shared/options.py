@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import os
 import sys
@@ -9,7 +10,10 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from dengine import config as configuration
+from dengine._model.interrupts import ignoring
+from dengine._model.names import HELPER_FILE
 from dengine._system.dirlock import printable
+from dengine._system.files import Files
 from dengine.config._load import as_table, environment_trusts_network, value_of
 from dengine.config._schema import FIELDS, STRATEGY, TRUSTED, show
 from dengine.errors import ConfigError
@@ -26,7 +30,7 @@ IGNORED = ("cluster.db_root_dir", "cluster.lock_timeout_ms")
 TO_CHANGE = "the options take effect once all processes have closed the store"
 # The settings that release 0.9 lacks. Its processes reject options that have one, so each is sent
 # only if it differs from its default.
-NEWER: tuple[str, ...] = (TRUSTED,)
+NEWER: tuple[str, ...] = (TRUSTED, "access.audit_prefixes", "access.audit_values")
 
 
 class Options(NamedTuple):
@@ -50,6 +54,19 @@ class Options(NamedTuple):
             for name, value in flattened(self.settings)
             if value and isinstance(value, str) and FIELDS[name].range == "path"
         }
+
+    def save_paths(self, files: Files) -> None:
+        """Note where a helper has found its state machines, for processes that never met it."""
+        with ignoring(OSError), files.opened(HELPER_FILE, os.O_WRONLY | os.O_CREAT) as fd:
+            os.ftruncate(fd, os.write(fd, json.dumps([self.path, self.cwd]).encode()))
+
+    def with_saved_paths(self, directory: str) -> Options:
+        """Return the options for restarting the last helper, which may have had newer code."""
+        with ignoring(OSError, ValueError), open(f"{directory}/{HELPER_FILE}", "rb") as file:
+            if self.user is not None and os.fstat(file.fileno()).st_uid == self.user[0]:
+                path, cwd = json.load(file)
+                return self._replace(path=path, cwd=cwd)
+        return self
 
 
 def flattened(table: Mapping[str, object], prefix: str = "") -> Iterator[tuple[str, object]]:

@@ -11,8 +11,8 @@ from dengine._system.backend import PORTABLE
 from dengine._system.files import Files
 
 OWN_NAME = re.compile(
-    r"lock(\.holder)?|clock|deletions|dengine-serve|admin\.token|(meta|reserve)(\.new|\.lost)?"
-    r"|[0-9a-f]{16}\.(seg|snap)(\..*)?"
+    r"lock(\.holder)?|clock|deletions|dengine-(serve|helper)|admin\.token"
+    r"|(meta|reserve)(\.new|\.lost)?|[0-9a-f]{16}\.(seg|snap)(\..*)?"
 )
 SUBDIRECTORIES = ("log", "snapshot")
 

@@ -1,6 +1,8 @@
 """After a reload, no new worker is served by the state machines of the old release."""
 
 import asyncio
+import os
+import signal
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -80,6 +82,14 @@ def test_new_workers_restart_the_helper_once(start, tmp_path, source):
     assert [ask("orders.buy()") for ask in (*new, old)] == ["120"] * 4
     assert old("orders.total()") == "580"
     assert (tmp_path / "data/node.log").read_text().count("stopping") == 1
+
+
+def test_idle_old_worker_restarts_the_new_code(start):
+    old, new = start(OLD), start(OLD.replace("100", "120"))
+    assert new("orders.buy()") == "120"
+    os.kill(int(new("orders.pid()")), signal.SIGKILL)
+    assert old("orders.total()") == "120"
+    assert [ask("orders.buy()") for ask in (old, new)] == ["120"] * 2
 
 
 def test_comment_restarts_nothing(start):

@@ -35,7 +35,7 @@ from dengine._server.executor import Executor
 from dengine._server.gate import GC_THRESHOLDS
 from dengine._server.shared.memory import free_memory, share_memory
 from dengine._server.shared.server import SharedServer
-from dengine._shared.launch import PID, REPORT, helper_user, is_reserved
+from dengine._shared.launch import PID, REPORT, helper_user, is_reserved, standard_first
 from dengine._shared.options import Options
 from dengine._system import logs
 from dengine._system.backend import PORTABLE
@@ -146,6 +146,7 @@ class Helper:
         if self.runner is not None:
             await self.runner.replay_in_worker(self.engine)
             self.runner.start(self.engine)
+            self.options.save_paths(self.files)
         self.admission = create_admission(self.engine, node, config)
         if self.options.health is not None:
             from dengine._server.health_port import HealthPort  # see `preload`
@@ -336,7 +337,8 @@ def main(directory: str) -> NoReturn:
     os.umask(0o077)
     open_log(files)
     rotate_log(files)  # it may exit before its first check
-    sys.path += [each for each in options.path if each not in sys.path]
+    if options.settings["machines"]:  # the starter may be of an older release than the options
+        sys.path[:] = standard_first([*dict.fromkeys(options.path + sys.path)])
     with suppress(OSError):
         os.chdir(options.cwd)
     explainers.append(inherited_limits)
