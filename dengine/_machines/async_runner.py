@@ -42,6 +42,7 @@ from dengine.errors import (
     CLOSED,
     ClosedError,
     Error,
+    FatalError,
     FormatError,
     NoSpaceError,
     RequestError,
@@ -114,9 +115,7 @@ class AsyncRunner:
         self.refusing = False  # the runner is stuck, and will be for a while
         self.has_caught_up = False  # it has run all committed commands, at some time
         self.is_reading_log = True  # no command runs yet, since a later state may replace it
-        self.initial_state: list[
-            bytes
-        ] = []  # pieces that a single node logs with its first command
+        self.initial_state: list[bytes] = []  # a single node logs it with its first command
         self.scheduled = False  # a call to `step` is pending
         self.ended = False  # the engine was closed, or its node has stopped
         self.is_state_final = False  # the machines' loop has noticed that, so no command is running
@@ -201,7 +200,9 @@ class AsyncRunner:
                 return
             except Error as error:
                 if not isinstance(error, (UnavailableError, NoSpaceError)):
-                    return  # the engine is closed
+                    if not isinstance(error, (ClosedError, FatalError)):
+                        log.error("this node cannot announce its state machines: %s", error)
+                    return
                 await asyncio.sleep(ANNOUNCE_RETRY_S)
 
     def stop(self, error: Exception) -> None:
@@ -337,7 +338,7 @@ class AsyncRunner:
         if self.ended or self.error is not None:  # the node is stopping
             return
         if self.is_reading_log:
-            get_machine_log(self.driver).take(sys.maxsize)
+            self.runner.skim(get_machine_log(self.driver))
             self.driver.resume()
             return
         runner = self.runner

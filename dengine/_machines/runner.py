@@ -141,17 +141,28 @@ class Runner(MachineSet):
         self.on_command: Callable[[bytes], None] | None = None  # called after each command
         self.on_checkpoint: Callable[[], None] | None = None  # see `checkpoint`
 
+    def skim(self, machine_log: MachineLog) -> None:
+        """Read the log at the start, and drop the commands that a state of this node replaces.
+
+        They may have run with other code, so none runs before the whole log has been read.
+        """
+        if self.verdicts.read < machine_log.state_number:
+            self.verdicts = Verdicts(machine_log.state_number)
+        look_ahead(machine_log, self.verdicts)
+        machine_log.take(self.verdicts.read - machine_log.taken)
+        if (own := self.verdicts.received) is not None and own.sender in (0, self.node):
+            adopt(own, machine_log)
+            self.verdicts.forget(own.number)
+
     @deterministic
     def restart(self, machine_log: MachineLog) -> None:
         """Load the log's saved state, and prepare to run all commands after it."""
+        if self.durable < 0:
+            self.skim(machine_log)
+            self.durable = machine_log.state_number
         self.verdicts = Verdicts(machine_log.state_number)
         look_ahead(machine_log, self.verdicts)
         self.verdicts.new = []
-        if self.durable < 0:
-            if (own := self.verdicts.received) is not None and own.sender in (0, self.node):
-                adopt(own, machine_log)  # the commands before it may have run with other code
-                self.verdicts.forget(own.number)
-            self.durable = machine_log.state_number
         self.batch = machine_log.replay()
         self.position = 0
         if self.base is None or self.base.state is not machine_log.state:
@@ -388,10 +399,17 @@ class Runner(MachineSet):
         if not self.outvoted:
             decided = next(iter(self.undecided), self.number + 1) - 1
             self.settled = min(self.verdicts.confirmed, decided)
-        received = self.verdicts.received
+        if (received := self.verdicts.received) is None:
+            return
         # If it can, it first runs the commands, as they continue the search for the cause.
         reached = self.verdicts.read if self.stuck else self.number
-        if received is not None and 0 < self.needed <= received.number <= reached:
+        if received.sender == 0 and received.number > self.durable:
+            self.verdicts.received = None
+            if self.peers():  # it is that of the single node which this one has joined
+                adopt(received, machine_log)
+                self.durable = received.number
+                self.restart(machine_log)
+        elif 0 < self.needed <= received.number <= reached:
             log.warning("%s; continuing from the state of another node", self.mismatch())
             adopt(received, machine_log)
             self.outvoted = 0
@@ -627,9 +645,9 @@ class Runner(MachineSet):
         return build_command(ANNOUNCE, ENCODER.encode((self.node, self.versions.announcement())))
 
     def has_new_commands(self, machine_log: MachineLog) -> bool:
-        """Return whether the next start would have to run any of the application's commands."""
+        """Return whether the next start would have to repeat a command, or to drop a field."""
         is_saved_anew = machine_log.state_number > self.durable
-        return is_saved_anew or not all(map(is_internal, machine_log.replay()))
+        return is_saved_anew or self.has_dropped or not all(map(is_internal, machine_log.replay()))
 
     def pieces_for_next_start(self) -> Iterable[bytes]:
         """Like `pieces`, but log a failure. The next start then runs the commands again."""

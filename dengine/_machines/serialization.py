@@ -347,10 +347,12 @@ def model_from(kind: type[BaseModel], values: Values) -> BaseModel:
             fields[name] = values[name] if name in values else extra[name]
         elif not field.is_required():
             fields[name] = field.get_default(call_default_factory=True, validated_data=fields)
+    # Without the writer's list of fields, another name may be a field that was removed.
+    is_listed = (found := reading.get()) is not None and full_name(kind) in found.defaults
     for name, value in values.items():
         if name == MODEL or name in fields:
             continue
-        if name.startswith("_") or isinstance(getattr(kind, name, None), cached_property):
+        if is_listed or name[0] == "_" or isinstance(getattr(kind, name, None), cached_property):
             fields[name] = value
     object.__setattr__(model, "__pydantic_fields_set__", set(given))
     if not kind.__pydantic_root_model__:
@@ -687,7 +689,10 @@ def loads(data: bytes, initial: bytes = b"", machine_module: str = "") -> Values
             digest_of(saved, with_cycles=True)  # raises if a value still needs one
     except SAVE_ERRORS:
         if unpickler.unknown:
-            raise TypeError(f"the saved state needs the class {unpickler.unknown[0]}") from None
+            raise TypeError(
+                f"the saved state needs the class {unpickler.unknown[0]}, whose module must be "
+                "imported before the node starts"
+            ) from None
         raise
     if stream.read(len(DELETED)) == DELETED:
         for name in Restricted(stream).load():

@@ -141,6 +141,7 @@ class MachineSet:
         self.cache = ResultCache()
         hashes = {name: self.initial_hashes(name) for name in machines}
         self.versions = Versions(machines, self.methods, hashes)
+        self.has_dropped = False  # a loaded state had values of a field that was removed
         self.unsaved: dict[str, list[str]] = {}  # by machine, the keys of initial values in use
         self.handlers: dict[bytes, tuple[Handler, DecodeArguments]] = {}  # by command key
         self.edited: dict[bytes, str] = {}  # commands that must not run -> why; see `edits`
@@ -317,6 +318,9 @@ class MachineSet:
             for name, data in saved.machines.items()
             if name != NOTES
         }
+        programs = [saved.announcements.get(each, {}) for each in (self.node, *self.peers())]
+        if all(any(key.endswith(HASH) for key in each) for each in programs):  # 0.9 compares them
+            saved.results.clear()  # a set in a result has another order on each node
         return ENCODER.encode(saved._replace(machines=machines))
 
     @deterministic
@@ -364,6 +368,7 @@ class MachineSet:
         finally:
             serialization.reading.reset(token)
         require_fields(self.machines[name], found.lacking, f"the saved state of {name}")
+        self.has_dropped |= bool(found.lacking)
         if data is None:
             return [*self.versions.initial[name]]
         return [name + INITIAL + attribute for attribute in sorted(found.added)]

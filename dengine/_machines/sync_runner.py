@@ -48,13 +48,9 @@ class ThreadRunner:
         attach_runner(driver, self.on_commands)
 
     def on_commands(self) -> None:
-        """Called by the node when it has queued commands.
-
-        It stops applying the log when the queue is full. During replay, none may run before all
-        are read, since a state that follows them replaces them.
-        """
-        if not self.awaited:
-            get_machine_log(self.driver).take(sys.maxsize)
+        """Called by the node, which stops applying the log while its queue of commands is full."""
+        if self.runner.durable < 0:
+            self.runner.skim(get_machine_log(self.driver))
 
     def begin(self, store: LocalStore) -> None:
         """Finish replaying the log. Every later command has a caller that waits for its result."""

@@ -63,6 +63,23 @@ def test_value_is_dropped_only_on_request(tmp_path, messages, monkeypatch, kind,
     assert seats_in(tmp_path, old) == {"A1": ANN, "A2": ANN}
 
 
+def test_declaration_is_needed_only_until_the_store_has_closed(tmp_path, messages, monkeypatch):
+    book_twice(tmp_path, BASE.edited(*FIELD), is_saved=True, paid=90)
+    with monkeypatch.context() as patch:
+        patch.setenv("DENGINE_REMOVED_FIELDS", "paid")
+        opened(tmp_path, BASE).close()
+    assert seats_in(tmp_path, BASE) == {"A1": ANN, "A2": ANN}
+
+
+def test_attribute_of_a_model_that_is_no_field_is_kept(tmp_path, messages):
+    release = KINDS["model"].edited(
+        ("self.taken[seat] = booking", "self.taken[seat] = booking; vars(booking)['mark'] = 1")
+    )
+    book_twice(tmp_path, release, is_saved=True)
+    with opened(tmp_path, release) as store:
+        assert store._runner.runner.machines["seats"].taken["A1"].mark == 1
+
+
 @pytest.mark.parametrize("is_saved", [False, True])
 @pytest.mark.parametrize("kind", KINDS)
 def test_same_or_added_field_needs_no_declaration(tmp_path, messages, kind, is_saved):

@@ -1,6 +1,7 @@
 """Which edits change the hash of a command, and what a single node does with an edited program."""
 
 import asyncio
+import os
 import re
 import shutil
 import textwrap
@@ -10,8 +11,10 @@ import pytest
 import dengine
 from dengine._machines.sources import function_hash
 from dengine.errors import FormatError
+from tests.cli.invoke import dengine as cli
 from tests.deployments.changes import Release
 from tests.deployments.nodes import instances, own_modules
+from tests.machines.ledger import Ledger
 from tests.machines.programs import as_if_killed
 from tests.support.cluster import Cluster
 
@@ -161,6 +164,17 @@ def test_closing_logs_no_state_that_the_log_has_already(use, tmp_path):
     assert pieces() == 2  # the initial state, and that after the command
 
 
+def test_states_of_earlier_closes_do_not_pile_up_in_snapshots(tmp_path):
+    async def pay_in(account):
+        options = {"machines": {"ledger": Ledger()}, "overrides": {"raft.snapshot.bytes": 1 << 20}}
+        async with dengine.Engine.open(tmp_path, **options) as engine:
+            await engine.machine("ledger").pay_in(account, 1)
+
+    for account in (os.urandom(50_000).hex(), *"a" * 25):
+        asyncio.run(pay_in(account))
+    assert max(each.stat().st_size for each in tmp_path.rglob("*.snap")) < 500_000
+
+
 def test_unknown_source_matches_any(tmp_path):
     def pay(machine):
         with as_if_killed(), dengine.open(tmp_path / "data", machines={"seats": machine}) as store:
@@ -196,3 +210,26 @@ def test_single_server_saves_its_state_when_it_stops(tmp_path):
         deploy(SHOP)
         assert cluster.spawn(1).wait(20) == 1
         assert "the source of seats.pay, version 1, differs" in node.log.read_text()
+
+
+@pytest.mark.long
+def test_new_members_do_not_repeat_what_a_single_node_ran_with_other_code(tmp_path):
+    def deploy(fee, *nodes):
+        release = SHOP.edited(("amount - 1", "amount - FEE"), ("FEE = 0", f"FEE = {fee}"))
+        for node in nodes:
+            (node.directory / "app.py").write_text(release.source)
+
+    cluster = Cluster(tmp_path, 1, settings={"machines": SHOP.paths()})
+    first = cluster.nodes[1]
+    deploy(0, first)
+    with cluster, dengine.Client(f"127.0.0.1:{first.http}") as client:
+        for _ in range(5000):  # too many for the new member to read at once
+            client.machine("seats").pay(1)
+        cluster.terminate(1)
+        deploy(10, first, second := cluster.join(2))
+        cluster.start(1)
+        second.process = cluster.spawn(2)
+        address, health = f"127.0.0.1:{second.raft}", f"127.0.0.1:{first.health}"
+        cli("member", "add", 2, address, "--promote", "--health", health, status=0)
+        with dengine.Client(f"127.0.0.1:{second.http}") as other:
+            assert other.machine("seats").balance() == 6000

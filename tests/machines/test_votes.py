@@ -39,6 +39,16 @@ def test_most_common_hash_wins_or_else_the_first(hashes, outvoted, is_final):
     assert found == outvoted
 
 
+def test_order_of_a_set_in_a_result_is_no_difference():
+    def state(result):
+        runner = Runner({"ledger": Ledger()})
+        runner.record(runner.node, runner.versions.announcement())
+        runner.remember(result, ok=True)
+        return runner.comparable(runner.dump())
+
+    assert state(["a", "b"]) == state(["b", "a"])
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("spent", [(0, 0, 1), (1, 0, 0), (1, 2, 3)])
 @pytest.mark.parametrize("accounts", [1, 3000], ids=["small", "copied across comparisons"])
