@@ -17,8 +17,8 @@ from dengine._security.tokens import (
     owners,
 )
 
-ANONYMOUS = Caller("", 0, ())
-OPERATOR = Caller(OPERATOR_NAME, Permission.ADMIN, (b"",))
+ANONYMOUS = Caller("", ())
+OPERATOR = Caller(OPERATOR_NAME, ((Permission.ADMIN, b""),))
 
 
 def parse_authorization(authorization: bytes) -> str:
@@ -57,8 +57,11 @@ def find_caller(
 @lru_cache(MAX_TOKENS)
 def caller_from_record(name: str, record: bytes) -> Caller:
     fields = decode_record(record)
-    permissions = 0
-    for permission in fields.rights:
-        if permission in PERMISSIONS:  # ignore those added by later versions
-            permissions |= Permission[permission.upper()]
-    return Caller(name, permissions, fields.prefixes or (b"",))
+    grants = (
+        (Permission[permission.upper()].value, prefix)
+        for grant in (fields, *fields.allow)
+        for permission in grant.rights
+        if permission in PERMISSIONS  # ignore those added by later versions
+        for prefix in grant.prefixes or (b"",)
+    )
+    return Caller(name, tuple(grants))

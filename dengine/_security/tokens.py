@@ -34,23 +34,31 @@ OPERATOR_NAME = "local"  # name of the admin token that each node creates for it
 OPERATOR_START = rf"{OPERATOR_NAME}\.".encode()  # matches the start of its file
 
 
-class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The stored form of a token. The field names are part of the replicated format."""
+class Grant(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Permissions on some keys. The field names are part of the replicated format."""
 
     rights: tuple[str, ...] = ()
     prefixes: tuple[bytes, ...] = ()  # key prefixes that the rights apply to; empty for all keys
+
+
+class Record(Grant, frozen=True, kw_only=True, omit_defaults=True):
+    """The stored form of a token.
+
+    One with `allow` has no `rights`, so release 0.9 grants it nothing. Its `prefixes` are those of
+    all its grants, so that changing only its rights never extends them to other keys.
+    """
+
     hash: bytes = b""  # of the whole token; empty if it has no secret
     certificate: str = ""  # a name in the owner's client certificate
     made: int = 0  # creation time as Unix time, by the creating node's clock
+    allow: tuple[Grant, ...] = ()  # for permissions that differ by prefix
 
     def encode(self) -> bytes:
         return msgspec.json.encode(self)
 
 
-def new_record(
-    rights: Collection[str], prefixes: Collection[bytes], token: str = "", certificate: str = ""
-) -> Record:
-    """Build a record. Raise RequestError for invalid permissions or prefixes."""
+def new_grant(rights: Collection[str], prefixes: Collection[bytes]) -> Grant:
+    """Raise RequestError for invalid permissions or prefixes."""
     for permission in rights:
         if permission not in PERMISSIONS:
             raise RequestError(
@@ -66,9 +74,26 @@ def new_record(
                 f"the {permission} permission applies to all keys and cannot be "
                 "combined with a prefix"
             )
+    known = tuple(name for name in PERMISSIONS if name in rights)
+    return Grant(rights=known, prefixes=tuple(sorted({*prefixes})))
+
+
+def new_record(
+    rights: Collection[str],
+    prefixes: Collection[bytes],
+    token: str = "",
+    certificate: str = "",
+    allow: tuple[Grant, ...] = (),
+) -> Record:
+    """Build a record. With `allow`, there must be no `rights`."""
+    if allow:
+        is_limited = all(each.prefixes for each in allow)
+        prefixes = [prefix for each in allow for prefix in each.prefixes] if is_limited else ()
+    grant = new_grant(rights, prefixes)
     return Record(
-        rights=tuple(name for name in PERMISSIONS if name in rights),
-        prefixes=tuple(sorted({*prefixes})),
+        rights=grant.rights,
+        prefixes=grant.prefixes,
+        allow=allow,
         hash=hashed(token) if token else b"",
         certificate=certificate,
         made=int(time.time()),
@@ -181,9 +206,16 @@ def public_fields(name: str, record: bytes) -> dict[str, object]:
     fields = decode_record(record)
     return {
         "name": name,
-        "rights": fields.rights,
-        "prefixes": [prefix.decode("utf-8", "backslashreplace") for prefix in fields.prefixes],
-        "prefixes_base64": [b64encode(prefix).decode() for prefix in fields.prefixes],
+        **grant_fields(fields),
+        "allow": [*map(grant_fields, fields.allow)],
         "certificate": fields.certificate,
         "made": fields.made,
+    }
+
+
+def grant_fields(grant: Grant) -> dict[str, object]:
+    return {
+        "rights": grant.rights,
+        "prefixes": [prefix.decode("utf-8", "backslashreplace") for prefix in grant.prefixes],
+        "prefixes_base64": [b64encode(prefix).decode() for prefix in grant.prefixes],
     }

@@ -24,6 +24,7 @@ class Status(Watched, total=False):
     """
 
     node_id: int
+    version: str
     cluster_id: str
     incarnations: dict[str, str]
     role: str
@@ -62,11 +63,15 @@ class Report(Status):
     health: str
 
 
-class Token(TypedDict):
-    name: str
+class Grant(TypedDict):
     rights: list[str]
     prefixes: list[str]
     prefixes_base64: NotRequired[list[str]]
+
+
+class Token(Grant):
+    name: str
+    allow: NotRequired[list[Grant]]
     certificate: str
     made: int  # Unix time
 

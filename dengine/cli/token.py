@@ -8,7 +8,8 @@ from __future__ import annotations
 import json
 import time
 from base64 import b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from itertools import groupby
 from typing import TYPE_CHECKING
 
 import click
@@ -42,6 +43,13 @@ def permission_options(command: Callable[..., None]) -> Callable[..., None]:
         "backup": "Allow taking backups, which contain all keys.",
     }
     command = click.option(
+        "--allow",
+        multiple=True,
+        metavar="PERMISSION[,...][:PREFIX]",
+        help="Allow this under one prefix, such as read,watch:flags/. May be repeated, and "
+        "replaces the options above.",
+    )(command)
+    command = click.option(
         "--prefix",
         "prefixes",
         multiple=True,
@@ -51,6 +59,23 @@ def permission_options(command: Callable[..., None]) -> Callable[..., None]:
     for name in reversed(PERMISSIONS):
         command = click.option(f"--{name}", is_flag=True, help=helps[name])(command)
     return command
+
+
+class PermissionCommand(click.Command):
+    """Refuses options whose order suggests that the permissions differ by prefix."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        _, _, given = self.make_parser(ctx).parse_args(args=[*args])
+        order = [
+            each.name == "prefixes" for each in given if each.name in (*PERMISSIONS, "prefixes")
+        ]
+        if sum(is_prefix for is_prefix, _ in groupby(order)) > 1:
+            raise click.UsageError(
+                "Every permission would apply to every --prefix. To let them differ, write "
+                "--allow read:a/ --allow write:b/. Otherwise, put the prefixes last.",
+                ctx,
+            )
+        return super().parse_args(ctx, args)
 
 
 @click.group(cls=Group)
@@ -63,7 +88,7 @@ def token() -> None:
     """
 
 
-@token.command()
+@token.command(cls=PermissionCommand)
 @click.argument("name", metavar="NAME")
 @permission_options
 @click.option(
@@ -77,6 +102,7 @@ def token() -> None:
 def new(
     name: str,
     prefixes: tuple[str, ...],
+    allow: tuple[str, ...],
     common_name: str | None,
     health: str,
     timeout: float,
@@ -89,7 +115,7 @@ def new(
     if common_name == "":
         raise click.UsageError("--for-certificate must not be empty.")
     secret = "" if common_name else new_token(check_name(name))
-    body = permission_fields(prefixes, chosen) | {"made": int(time.time())}
+    body = permission_fields(prefixes, allow, chosen) | {"made": int(time.time())}
     body |= {"certificate": common_name} if common_name else {"hash": hashed(secret).hex()}
     send("PUT", f"/{check_name(name)}", health, timeout, body)
     if common_name:
@@ -99,7 +125,7 @@ def new(
         click.echo(secret)
 
 
-@token.command()
+@token.command(cls=PermissionCommand)
 @click.argument("name", metavar="NAME")
 @permission_options
 @click.option("--all-keys", is_flag=True, help="Remove all prefix restrictions.")
@@ -107,6 +133,7 @@ def new(
 def change(
     name: str,
     prefixes: tuple[str, ...],
+    allow: tuple[str, ...],
     health: str,
     timeout: float,
     *,
@@ -115,12 +142,13 @@ def change(
 ) -> None:
     """Replace the permissions of a token.
 
-    The token keeps its prefixes unless --prefix, --all-keys or --admin is given.
+    The token keeps its prefixes unless --prefix, --allow, --all-keys or --admin is given.
     """
     check_name(name)
-    if all_keys and prefixes:
-        raise click.UsageError("--all-keys and --prefix are mutually exclusive.")
-    body = permission_fields(prefixes, chosen)
+    if all_keys and (prefixes or allow):
+        other = "--prefix" if prefixes else "--allow"
+        raise click.UsageError(f"--all-keys and {other} are mutually exclusive.")
+    body = permission_fields(prefixes, allow, chosen)
     if all_keys:
         body["prefixes"] = []
     send("POST", f"/{name}", health, timeout, body)
@@ -153,10 +181,11 @@ def list_tokens(health: str, timeout: float, *, as_json: bool) -> None:
         box=None,
     )
     for each in found:
+        grants = each.get("allow") or [each]
         table.add_row(
             each["name"],
-            " ".join(each["rights"]) or "-",
-            " ".join(map(as_word, each["prefixes"])) or "all keys",
+            "\n".join(" ".join(grant["rights"]) or "-" for grant in grants),
+            "\n".join(" ".join(map(as_word, grant["prefixes"])) or "all keys" for grant in grants),
             as_word(each["certificate"]) or "-",
             time.strftime("%Y-%m-%d", time.gmtime(each["made"])),
         )
@@ -168,11 +197,21 @@ def as_word(text: str) -> str:
     return text if text.isprintable() and " " not in text else repr(text)
 
 
-def permission_fields(prefixes: tuple[str, ...], chosen: dict[str, bool]) -> dict[str, object]:
-    return {
-        "rights": [name for name in PERMISSIONS if chosen[name]],
-        "prefixes_base64": [b64encode(bytes_of(prefix)).decode() for prefix in prefixes],
-    }
+def permission_fields(
+    prefixes: tuple[str, ...], allow: tuple[str, ...], chosen: dict[str, bool]
+) -> dict[str, object]:
+    rights = [name for name in PERMISSIONS if chosen[name]]
+    if not allow:
+        return grant_fields(rights, prefixes)
+    if rights or prefixes:
+        raise click.UsageError("--allow cannot be combined with other permissions or --prefix.")
+    parts = (each.split(":", 1) for each in allow)
+    return {"allow": [grant_fields(names.split(","), prefix) for names, *prefix in parts]}
+
+
+def grant_fields(rights: list[str], prefixes: Iterable[str]) -> dict[str, object]:
+    encoded = [b64encode(bytes_of(prefix)).decode() for prefix in prefixes]
+    return {"rights": rights, "prefixes_base64": encoded}
 
 
 def send(method: str, path: str, health: str, timeout: float, body: object = None) -> Tokens:

@@ -201,7 +201,7 @@ def test_handler_without_a_row_is_not_served() -> None:
 
 
 def test_operation_without_a_row_is_denied(monkeypatch: pytest.MonkeyPatch) -> None:
-    caller = Caller("web", Permission.READ | Permission.WRITE, (b"",))
+    caller = Caller("web", ((Permission.READ | Permission.WRITE, b""),))
     authorize_txn(caller, then=[{"touch": {"key": KEY}}])
     monkeypatch.delitem(OPERATIONS, "touch")
     with pytest.raises(AccessError):

@@ -20,7 +20,7 @@ import pytest
 from dengine._security.permissions import OPERATIONS
 from dengine._server.route_table import CLIENT, ETCD, HEALTH, ROUTES, Route
 from tests.etcd.clients.gateways import Gateways
-from tests.etcd.grpc_client import PATHS, Channel, needs_grpc
+from tests.etcd.grpc_client import PATHS, Channel, StatusError, needs_grpc
 from tests.security.harness import create_token
 from tests.security.requests import OTHERS, OWN, REQUESTS, STEPS, Build, Draw
 from tests.support.cluster import Cluster, request
@@ -180,7 +180,8 @@ class Race:
         def receive(call: Any) -> tuple[bool, bytes]:
             while not (call.ended or call.messages):
                 channel.pump()
-            channel("Range", key=b"app/")
+            with suppress(StatusError):  # it may lack that permission
+                channel("Range", key=b"app/")
             data = b"".join(call.messages) + repr(call.headers).encode()
             return call.headers.get("grpc-status") == "7" or b"PermissionDenied" in data, data
 

@@ -19,11 +19,12 @@ cpdef enum Permission:
 cdef class Caller:
     # An authenticated identity and its permissions. Immutable.
     cdef readonly str name      # token name; "" for an unknown caller
-    cdef readonly uint8_t permissions
-    cdef readonly tuple prefixes        # key prefixes that the permissions apply to
+    cdef readonly tuple grants  # pairs of permissions, and a key prefix that they apply to
+    cdef readonly uint8_t permissions   # those that it has on any key
     cdef Driver driver          # for looking up leases; set by Guard.authenticate
 
     cpdef bint may(self, uint8_t permission, bytes key) except -1
+    cdef tuple prefixes(self, uint8_t permission)       # under which it has that permission
     cpdef bint equals(self, Caller other) except -1
     # Check the permission for all keys in [low, high); a `high` of None is unbounded.
     cpdef bint may_all(self, uint8_t permission, bytes low, bytes high) except -1

@@ -16,13 +16,13 @@ class Permission(IntFlag):
 
 class Caller:
     """An authenticated identity. `name` is the token name, or "" for an unknown caller.
-    The permissions apply to keys under `prefixes`; ADMIN allows everything."""
+    Each grant has permissions and a key prefix that they apply to; ADMIN allows everything."""
 
     name: str
     permissions: int
-    prefixes: tuple[bytes, ...]
+    grants: tuple[tuple[int, bytes], ...]
 
-    def __init__(self, name: str, permissions: int, prefixes: tuple[bytes, ...]) -> None: ...
+    def __init__(self, name: str, grants: tuple[tuple[int, bytes], ...]) -> None: ...
     def equals(self, other: Caller) -> bool: ...
     def may(self, permission: int, key: bytes) -> bool:
         """Return whether the caller has any of the given permissions on the key."""

@@ -36,42 +36,44 @@ MAX_QUOTED = 60                 # maximum characters of a key shown in a message
 # ------------------------------------------------------------------------------------ tokens
 @cython.final
 cdef class Caller:
-    def __init__(self, str name not None, uint8_t permissions, tuple prefixes not None):
+    def __init__(self, str name not None, tuple grants not None):
         self.name = name
-        self.permissions = permissions
-        self.prefixes = prefixes
+        self.grants = grants
+        for granted, _ in grants:
+            self.permissions |= <uint8_t>granted
 
     cpdef bint equals(self, Caller other) except -1:
-        return (self.name == other.name and self.permissions == other.permissions
-                and self.prefixes == other.prefixes)
+        return self.name == other.name and self.grants == other.grants
+
+    cdef tuple prefixes(self, uint8_t permission):
+        return tuple([prefix for granted, prefix in self.grants if <uint8_t>granted & permission])
 
     cpdef bint may(self, uint8_t permission, bytes key) except -1:
+        cdef uint8_t granted
         cdef bytes prefix
         if self.permissions & ADMIN:
             return True
-        if not self.permissions & permission:
-            return False
-        for prefix in self.prefixes:
-            if key.startswith(prefix):
+        for granted, prefix in self.grants:
+            if granted & permission and key.startswith(prefix):
                 return True
         return False
 
     cpdef bint may_all(self, uint8_t permission, bytes low, bytes high) except -1:
+        cdef uint8_t granted
         cdef bytes prefix, end
         if self.permissions & ADMIN:
             return True
-        if not self.permissions & permission:
-            return False
-        for prefix in self.prefixes:
-            end = prefix_end(prefix)
-            if low.startswith(prefix) and (end is None or high is not None and high <= end):
-                return True
+        for granted, prefix in self.grants:
+            if granted & permission and low.startswith(prefix):
+                end = prefix_end(prefix)
+                if end is None or high is not None and high <= end:
+                    return True
         return False
 
     cpdef bint may_lease(self, uint8_t permission, uint64_t id) except -1:
         return self.may_all(permission, b"", None) or (
             self.permissions & permission and self.driver is not None
-            and is_within(self.driver.core.state.leases, id, self.prefixes))
+            and is_within(self.driver.core.state.leases, id, self.prefixes(permission)))
 
     cpdef uint64_t denied_lease(self, bytes command) except? 0:
         for id in leases_to_check(self, command):
@@ -80,7 +82,9 @@ cdef class Caller:
         return 0
 
     cpdef bytes restrict(self, bytes command):
-        return with_scope(command, self.prefixes) if leases_to_check(self, command) else command
+        if leases_to_check(self, command):
+            return with_scope(command, self.prefixes(WRITE))
+        return command
 
     cdef str denial(self, uint8_t permission, bytes key, bytes lock):
         if not self.may(permission, key):
@@ -121,7 +125,7 @@ def prefix_end(bytes prefix not None) -> bytes | None:
     return None if last < 0 else rest[:last] + bytes((rest[last] + 1,))
 
 
-UNRESTRICTED = Caller("", ADMIN, (b"",))
+UNRESTRICTED = Caller("", ((ADMIN, b""),))
 
 
 @cython.final
@@ -149,7 +153,7 @@ cdef class Guard:
         if found is UNRESTRICTED:
             return found
         # Copy it: `find` may return an object that several nodes share.
-        found = Caller(found.name, found.permissions, found.prefixes)
+        found = Caller(found.name, found.grants)
         found.driver = self.driver
         return found
 

@@ -18,6 +18,7 @@ from dengine._security.tokens import (
     Record,
     check_name,
     decode_record,
+    new_grant,
     new_record,
     new_token,
     owners,
@@ -36,12 +37,24 @@ ATTEMPTS = 8  # for an update that races with others
 EXAMPLE = '{"rights": ["read"], "prefixes": ["app/"]}'
 
 
-class TokenRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """The request body for creating or updating a token."""
+class GrantRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """Permissions, and the prefixes that they apply to."""
 
     rights: tuple[str, ...] = ()
     prefixes: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     prefixes_base64: tuple[bytes, ...] = ()
+
+    def all_prefixes(self, kept: tuple[bytes, ...] = ()) -> tuple[bytes, ...]:
+        """Return the prefixes, or `kept` if none are given."""
+        if self.prefixes is msgspec.UNSET:
+            return self.prefixes_base64 or kept
+        return *(text.encode() for text in self.prefixes), *self.prefixes_base64
+
+
+class TokenRequest(GrantRequest):
+    """The request body for creating or updating a token."""
+
+    allow: tuple[GrantRequest, ...] = ()  # instead of the inherited fields
     hash: str = ""  # hexadecimal digits
     certificate: str = ""
     made: Annotated[int, msgspec.Meta(ge=0, lt=1 << 40)] = 0
@@ -187,10 +200,10 @@ def build_record(body: TokenRequest, token: str, kept: tuple[bytes, ...] = ()) -
         raise RequestError(
             f"hash must be the token's SHA-256 as {2 * HASH_BYTES} hexadecimal digits"
         )
-    prefixes = body.prefixes_base64 or kept
-    if body.prefixes is not msgspec.UNSET:
-        prefixes = (*(text.encode() for text in body.prefixes), *body.prefixes_base64)
-    record = new_record(body.rights, prefixes, token, body.certificate)
+    if body.allow and (body.rights or body.all_prefixes()):
+        raise RequestError("allow cannot be combined with rights or prefixes; put them in its list")
+    allow = tuple(new_grant(each.rights, each.all_prefixes()) for each in body.allow)
+    record = new_record(body.rights, body.all_prefixes(kept), token, body.certificate, allow)
     return msgspec.structs.replace(record, hash=hash or record.hash, made=body.made or record.made)
 
 
@@ -199,5 +212,5 @@ def granted(name: str, record: bytes, token: str = "") -> Response:
     shown = public_fields(name, record)
     return Response(
         msgspec.json.encode(shown | ({"token": token} if token else {})),
-        audited={field: shown[field] for field in ("rights", "prefixes", "certificate")},
+        audited={field: shown[field] for field in ("rights", "prefixes", "allow", "certificate")},
     )
