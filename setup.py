@@ -94,7 +94,7 @@ COLD = set(
     """
     base/kernel calls/history calls/leases calls/machines calls/tokens calls/watch
     disk/budget disk/hard_state disk/mark disk/preallocation disk/recovery http/access http/body
-    http/headers inspect/reader node/change node/control node/membership node/open
+    http/headers inspect/reader node/audit node/change node/control node/membership node/open
     node/renewals node/restore node/snapshots node/status raft/members snapshot/checkpoint
     snapshot/file snapshot/leases snapshot/metadata snapshot/transfer store/numbers store/tokens
 """.split()  # noqa: SIM905

@@ -23,6 +23,7 @@ from dengine._node.no_machines import run_without_machines
 from dengine._node.snapshot_request import SnapshotRequest, newest_snapshot
 from dengine._node.sole_member import QueryOnlyPeer, SoleMember
 from dengine._node.transport import HANDSHAKE_S, dial, listen
+from dengine._security.audit import audit_writes
 from dengine._security.tls import hosts_in, identity_of, is_for, is_of_node
 from dengine._system import logs
 from dengine._system.files import Files
@@ -137,6 +138,8 @@ class Node:
         self._empty_checks = 0
         self._configured = {m.id: m.address for m in config.cluster.initial_cluster}  # settings
         self.id = status.report(self.driver)["node_id"]
+        if config.access.audit_prefixes:
+            audit_writes(self.driver, self.id, config.access)
 
     # ------------------------------------------------------------------------------- life cycle
     async def start(self) -> None:

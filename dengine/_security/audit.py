@@ -1,4 +1,5 @@
-"""The audit log: one JSON line per membership, token or leadership change, and per backup.
+"""The audit log: one JSON line per membership, token or leadership change, per backup, and per
+write under `access.audit_prefixes`.
 
 Each line is written before the response is sent.
 """
@@ -10,49 +11,83 @@ import json
 import logging
 import os
 import time
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any
+
+from dengine._model.json_fields import json_field
+
+if TYPE_CHECKING:
+    from dengine._core.node.driver import Driver
+    from dengine.config._schema import Access
 
 log = logging.getLogger("dengine.audit")
+request: ContextVar[Any] = ContextVar("request")  # that this task is serving; it has an `origin`
+
+
+def current_origin() -> tuple[str, str]:
+    """Return the token and address behind the current task."""
+    if (found := request.get(None)) is None:
+        return "", "this process"
+    _, token, address, _ = found.origin()
+    return token, address
+
+
+def audit_writes(driver: Driver, node: int, access: Access) -> None:
+    from dengine._core.node.audit import WriteAudit  # rarely needed
+
+    record = Audit(node, access.audit_file, access.audit_values).record_write
+    WriteAudit(driver, (*map(str.encode, access.audit_prefixes),), current_origin, record)
 
 
 class Audit:
     """A node's audit log. Lines go to `file`, or to the regular log if `file` is empty."""
 
-    def __init__(self, node: int, file: str = "") -> None:
+    def __init__(self, node: int, file: str = "", has_values: bool = False) -> None:
         self.node = node
         self.file = file
+        self.has_values = has_values
 
     async def record(
         self, who: str, peer: str, method: str, what: str, status: int, **details: object
     ) -> None:
-        line = json.dumps(
-            {
-                "at": round(time.time(), 3),
-                "node": self.node,
-                "who": who or None,
-                "from": peer,
-                "method": method,
-                "what": what,
-                "status": status,
-                **details,
-            }
-        )
+        line = self.line(who, peer, method=method, what=what, status=status, **details)
+        if self.file:
+            await asyncio.to_thread(self.write, [line])
+        else:
+            self.write([line])
+
+    def record_write(
+        self, who: str, peer: str, revision: int, changes: list[tuple[bytes | None, bytes | None]]
+    ) -> None:
+        """This blocks the node, as its responses cannot wait for a thread."""
+        lines = []
+        for key, value in changes:
+            fields = json_field("key", key) | {"revision": revision}
+            if self.has_values and value is not None:
+                fields |= json_field("value", value)
+            method = "write" if key is None else "delete" if value is None else "put"
+            lines.append(self.line(who, peer, method=method, **fields))
+        self.write(lines)
+
+    def line(self, who: str, peer: str, **fields: object) -> str:
+        head = {"at": round(time.time(), 3), "node": self.node, "who": who or None, "from": peer}
+        return json.dumps(head | fields)
+
+    def write(self, lines: list[str]) -> None:
+        """Append lines. The file is reopened each time, so it can be rotated at any moment."""
         if not self.file:
-            log.info("%s", line)
+            for line in lines:
+                log.info("%s", line)
             return
         try:
-            await asyncio.to_thread(self.write, line)
+            with open(
+                self.file, "a", opener=lambda path, flags: os.open(path, flags, 0o600)
+            ) as file:
+                file.write("".join(f"{line}\n" for line in lines))
         except OSError as error:
             log.error(
                 "cannot write to %s: %s; free up space or fix access.audit_file; audit record: %s",
                 self.file,
                 error.strerror,
-                line,
+                " ".join(lines),
             )
-
-    def write(self, line: str) -> None:
-        """Append a line. The file is reopened each time, so it can be rotated at any moment."""
-        fd = os.open(self.file, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        try:
-            os.write(fd, line.encode() + b"\n")
-        finally:
-            os.close(fd)

@@ -715,6 +715,16 @@ class Access(Section, frozen=True, kw_only=True):
             default="the node's log",
         ),
     ] = ""
+    audit_prefixes: Annotated[
+        tuple[str, ...],
+        msgspec.Meta(
+            max_length=64,
+            description="The audit log also records each write that this node accepts for a key "
+            "with one of these prefixes",
+            extra={"default": "none", "range": "key prefixes"},
+        ),
+    ] = ()
+    audit_values: Annotated[bool, _text("Include the values of those writes")] = False
 
 
 class Tracing(Section, frozen=True, kw_only=True):
@@ -839,6 +849,13 @@ RULES = (
         MEMBERS,
         "add this node there",
         lambda me, members: me in [m.id for m in members],
+    ),
+    Rule(
+        "access.audit_prefixes",
+        "be empty without a positive",
+        "watch.history_bytes",
+        "remove that setting, since the audit log reads the history",
+        lambda prefixes, size: not prefixes or size > 0,
     ),
     Rule(
         MEMBERS,

@@ -121,9 +121,11 @@ cdef class Waiter:
     cdef public uint64_t expires_ms     # replicated time, or 0; see node/deadlines.pxd
     cdef uint64_t begun_us              # when it was received; 0: set by the first step to see it
     cdef uint64_t sequence              # of the write in this node's session; 0: not proposed yet
+    cdef uint64_t changed_at            # the revision that its entry has created, or 0
     cdef bint sent                      # sent to a leader, which has not rejected it
     cdef bint sent_earlier              # `sent` was true for an earlier leader
     cdef bint can_fail_over             # its caller can go to another node; see Core.unavailable
+    cdef bint has_run                   # its entry was executed, and not recognized as a retry
     cdef uint8_t op                     # store/command.Op; GET for a read
     cdef uint8_t policy                 # Policy, for a read
     cdef uint32_t others                # number of additional reads batched into this one
@@ -135,6 +137,8 @@ cdef class Waiter:
     # not run Python. For a read, OK means that its consistency requirement is met now, so it must
     # read from the node's store during this call.
     cdef int done(self, const Outcome *outcome) except -1
+    # For the audit log: its caller's token and address, or None to take those of the current task.
+    cdef tuple origin(self)
 
 
 # ---------------------------------------------------------------- interface 2: peer connection

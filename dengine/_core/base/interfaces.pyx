@@ -5,6 +5,9 @@ cdef class Waiter:
     cdef int done(self, const Outcome *outcome) except -1:
         raise NotImplementedError
 
+    cdef tuple origin(self):
+        return None
+
 
 cdef class Link:
     cdef int send(self, const iovec *parts, int n) except -1:

@@ -80,6 +80,9 @@ cdef class Slot(Waiter):
         connection.server.mark_dirty(connection)    # first, so that responses go out before traces
         return connection.finish(self, status, outcome.revision)
 
+    cdef tuple origin(self):
+        return "" if self.caller is None else self.caller.name, address_of(self.connection)
+
 
 @cython.final
 cdef class Probe(Waiter):

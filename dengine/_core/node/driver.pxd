@@ -57,6 +57,7 @@ cdef class Driver:
     cdef public object on_fatal             # called with the error that stopped the node, or None
     cdef public object on_role              # called when role, term or leader changes, or None
     cdef public object mark                 # disk.mark.Mark if the directory has one, or None
+    cdef public object audit                # node.audit.WriteAudit if writes are audited, or None
     cdef uint64_t jump                      # revisions to skip if an election may have lost writes
     cdef uint64_t committed                 # commit index at startup
     cdef uint64_t seen_term, seen_leader

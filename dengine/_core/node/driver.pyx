@@ -66,6 +66,8 @@ cdef class Driver:
         self.snapshots = Snapshots(self.core, self.membership)
 
     cdef int submit(self, Waiter waiter) except -1:
+        if unlikely(self.audit is not None) and waiter.command is not None:
+            self.audit.submitted(waiter)
         push(&self.requests.inbox, waiter)
         return 0 if self.scheduled or self.loop is None else self.schedule()
 
@@ -266,6 +268,8 @@ cdef class Driver:
             core.results.refuse_reads(STOPPED)
         if unlikely(core.table != NULL):
             core.publish(self.last_us)
+        if unlikely(self.audit is not None):
+            self.audit.record_results(self)
         delivered = core.results.deliver(self.last_us)
         if unlikely(core.state.machine_log is not self.machine_log
                     or core.state.machine_log.count != core.state.machine_log.released):

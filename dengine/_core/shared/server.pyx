@@ -74,6 +74,9 @@ cdef class Pending(Waiter):
     cdef int done(self, const Outcome *outcome) except -1:
         return self.connection.finish(self, outcome)
 
+    cdef tuple origin(self):
+        return "", "socket"
+
 
 @cython.final
 cdef class Connection:

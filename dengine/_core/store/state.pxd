@@ -44,6 +44,7 @@ cdef class ReplicatedState:
     cdef Clock clock
     cdef Leases leases
     cdef MachineLog machine_log
+    cdef bint is_retry                  # the last command with a key only got its earlier result
     cdef Tokens tokens
     cdef uint32_t cluster_version           # see versions.pxd
     cdef uint64_t switched_at               # index of the entry that raised it, until reported

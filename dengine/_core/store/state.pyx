@@ -104,7 +104,7 @@ cdef class ReplicatedState:
         cdef PyObject *waiter
         cdef WriteResult *result = NULL
         cdef Outcome outcome
-        cdef uint64_t jump
+        cdef uint64_t jump, before = self.kv.revision
         cdef int changes = 1
         FAILPOINT(b"step.apply")
         if unlikely(r.index != self.applied + 1):
@@ -139,6 +139,9 @@ cdef class ReplicatedState:
                 if waiter != NULL:
                     if unlikely(c.op == TXN):
                         self.txn.move_results(<Waiter>waiter)
+                    (<Waiter>waiter).has_run = not (c.keyed and self.is_retry)
+                    if self.kv.revision != before:
+                        (<Waiter>waiter).changed_at = self.kv.revision
                     to.add_outcome(waiter, &outcome)
                 if unlikely(c.op == TXN):
                     changes = <int>(1 + self.txn.changes + self.txn.scanned
@@ -238,6 +241,7 @@ cdef class ReplicatedState:
         cdef CachedResult k
         out.revision = 0
         self.txn.reset()
+        self.is_retry = True
         if c.in_session:
             return self.execute_in_session(c, at, out)
         if self.cached_result(c, out):
@@ -247,6 +251,7 @@ cdef class ReplicatedState:
                 and self.idempotency.count() >= V4_MAX_RESULTS):
             out.status = KEYS_FULL
             return 0
+        self.is_retry = False
         self.execute(c, at, out)
         k.status = out.status
         k.key[0] = c.idempotency[0]
@@ -278,6 +283,7 @@ cdef class ReplicatedState:
         if session is None:
             self.txn.results = earlier[0] if earlier else None
             return 0
+        self.is_retry = False
         self.execute(c, at, out)
         return self.clients.record(session, c, self.applied + 1, out, self.txn.results)
 

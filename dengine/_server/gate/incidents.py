@@ -21,6 +21,7 @@ from dengine._core.http.access import prefix_end
 from dengine._model.names import masked
 from dengine._model.outcomes import LIMIT_CODES
 from dengine._model.status_text import size
+from dengine._security import audit
 from dengine._security.tokens import redacted
 from dengine._system.logs import LogRateLimiter, with_count
 
@@ -49,7 +50,7 @@ class Request(Protocol):
     def origin(self) -> Origin: ...
 
 
-current: ContextVar[Request] = ContextVar("request")  # that this task is serving
+current: ContextVar[Request] = audit.request  # that this task is serving
 ranges: ContextVar[tuple[Request, bytes, bytes | None] | None] = ContextVar("range", default=None)
 
 

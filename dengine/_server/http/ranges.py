@@ -23,6 +23,7 @@ from dengine._core.store.kv import Pin
 from dengine._core.store.scan import Part, Scan
 from dengine._local.ranges import Range
 from dengine._model.arguments import CONSISTENCIES
+from dengine._model.json_fields import json_field
 from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, PAGE_ITEMS
 from dengine._security.permissions import authorize
 from dengine._server import gate
@@ -176,10 +177,7 @@ def text_of(name: str, value: bytes | None) -> dict[str, object]:
     """Return a JSON field. Bytes that are not UTF-8 are base64-encoded under NAME_base64."""
     if value is not None and len(value) > LARGE and b"\0" in value:
         return {f"{name}_base64": value}  # binary data; escaping could take six times the space
-    try:
-        return {name: None if value is None else value.decode()}
-    except UnicodeDecodeError:
-        return {f"{name}_base64": value}  # msgspec encodes bytes as base64
+    return json_field(name, value)
 
 
 def problem_of(error: Error) -> Problem:

@@ -1,0 +1,18 @@
+from collections.abc import Callable
+
+from dengine._core.node.driver import Driver
+
+class WriteAudit:
+    """Calls `record(token, address, revision, changes)` before a write is acknowledged.
+
+    `current` returns the token and address of the running Python handler's caller. A change is a
+    key and its new value or None. The key is None if the history no longer has the changes.
+    """
+
+    def __init__(
+        self,
+        driver: Driver,
+        prefixes: tuple[bytes, ...],
+        current: Callable[[], tuple[str, str]],
+        record: Callable[[str, str, int, list[tuple[bytes | None, bytes | None]]], object],
+    ) -> None: ...
