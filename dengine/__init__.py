@@ -32,7 +32,7 @@ if TYPE_CHECKING:
         Watch,
     )
     from dengine._recipes.leases import Lease
-    from dengine._recipes.locks import Lock
+    from dengine._recipes.locks import Holder, Lock
     from dengine._recipes.mirrors import AsyncMirror, Mirror
     from dengine._recipes.transact._async import AsyncTransaction
     from dengine._recipes.transact._sync import Transaction
@@ -44,7 +44,8 @@ if TYPE_CHECKING:
     from dengine.store import Store
     from dengine.store import open_store as open
     from dengine.typed._async import AsyncTyped, AsyncTypedTransaction, AsyncTypedWatch
-    from dengine.typed._base import TypedEvent
+    from dengine.typed._base import TypedEntry, TypedEvent
+    from dengine.typed._mirrors import AsyncTypedMirror, TypedMirror
     from dengine.typed._sync import Typed, TypedTransaction, TypedWatch
 else:
     _EXPORTS = {
@@ -66,7 +67,7 @@ else:
         "_recipes.async_leases": ("AsyncLease",),
         "_recipes.async_locks": ("AsyncLock",),
         "_recipes.leases": ("Lease",),
-        "_recipes.locks": ("Lock",),
+        "_recipes.locks": ("Holder", "Lock"),
         "_recipes.mirrors": ("AsyncMirror", "Mirror"),
         "_recipes.transact._async": ("AsyncTransaction",),
         "_recipes.transact._sync": ("Transaction",),
@@ -77,7 +78,8 @@ else:
         "errors": ("Refused",),
         "store": ("Store", "open"),
         "typed._async": ("AsyncTyped", "AsyncTypedTransaction", "AsyncTypedWatch"),
-        "typed._base": ("TypedEvent",),
+        "typed._base": ("TypedEntry", "TypedEvent"),
+        "typed._mirrors": ("AsyncTypedMirror", "TypedMirror"),
         "typed._sync": ("Typed", "TypedTransaction", "TypedWatch"),
     }
     _MODULE_OF = {name: module for module, names in _EXPORTS.items() for name in names}
@@ -116,6 +118,7 @@ __all__ = [
     "AsyncRangeIterator",
     "AsyncTransaction",
     "AsyncTyped",
+    "AsyncTypedMirror",
     "AsyncTypedTransaction",
     "AsyncTypedWatch",
     "AsyncWatch",
@@ -128,6 +131,7 @@ __all__ = [
     "Engine",
     "Entry",
     "Event",
+    "Holder",
     "Item",
     "Leadership",
     "Lease",
@@ -142,7 +146,9 @@ __all__ = [
     "Store",
     "Transaction",
     "Typed",
+    "TypedEntry",
     "TypedEvent",
+    "TypedMirror",
     "TypedTransaction",
     "TypedWatch",
     "Watch",

@@ -41,10 +41,11 @@ from dengine._model.types import (
 from dengine._recipes.async_leases import AsyncLease, AsyncLeaseBackend
 from dengine._recipes.async_locks import AsyncLock, lead
 from dengine._recipes.deletions import delete_in_chunks
+from dengine._recipes.feeds import IDLE_CHECK_S, Source
 from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch, MachineProxy
-from dengine._recipes.locks import fenced, fenced_count
+from dengine._recipes.locks import Holder, Name, fenced, fenced_count, queue_of
 from dengine._recipes.many import Progress, fill_batch
-from dengine._recipes.mirrors import IDLE_CHECK_S, AsyncMirror
+from dengine._recipes.mirrors import AsyncMirror
 from dengine._recipes.once import once_async
 from dengine._recipes.transact import Retries, backoff
 from dengine._recipes.transact._async import AsyncReader, AsyncTransaction, run_async
@@ -561,25 +562,34 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         return self._watch((key, prefix, start, end), since, previous, timeout)
 
     def mirror(
-        self, prefix: Bytes = b"", *, on_change: Callable[[Event], object] | None = None
+        self,
+        prefix: Bytes = b"",
+        *,
+        on_change: Callable[[Event], object] | None = None,
+        consistency: Consistency | None = None,
     ) -> AsyncMirror:
         """Return a live, read-only dict of the keys that begin with `prefix`.
 
             async with db.mirror("users/") as users:
                 users[b"users/1"]
 
-        While the cluster is unreachable, the mirror keeps its last contents.
+        It opens once it has the keys and may watch them. After any later error it keeps its last
+        contents, is `stale`, and tries again until it or the store is closed.
 
         Args:
             on_change: Called with each Event after the dict is updated, in the mirror's thread or
                 task. In a task it may be a coroutine function. If it falls so far behind that the
                 history is compacted, it gets the difference as one event.
+            consistency: With "eventual", it starts with the keys of any node, even without a
+                majority, and is `stale` until it has read them linearizably.
         """
-        return AsyncMirror(
-            lambda: self._read_mirror(prefix),
-            lambda since: self.watch(prefix=prefix, since=since, timeout=IDLE_CHECK_S),
-            on_change,
+        source = Source(
+            raw := as_bytes(prefix),
+            lambda consistency: self._read_mirror(raw, consistency),
+            lambda: self.watch(prefix=raw, timeout=IDLE_CHECK_S),
+            lambda compare, seconds: self.txn(compare, timeout=seconds),
         )
+        return AsyncMirror(source, on_change, consistency)
 
     # --------------------------------------------------------------------------- leases and locks
     def lease(self, ttl: Duration = 10, *, timeout: float | None = None) -> AsyncLease:
@@ -592,7 +602,9 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         """
         return AsyncLease(self, ttl, timeout)
 
-    def lock(self, name: Bytes, ttl: Duration = 10, timeout: float | None = None) -> AsyncLock:
+    def lock(
+        self, name: Bytes, ttl: Duration = 10, timeout: float | None = None, *, label: str = ""
+    ) -> AsyncLock:
         """Return a fair lock with a fencing token, as a context manager. See `AsyncLock`.
 
         Args:
@@ -600,11 +612,24 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
                 seconds, 10 by default.
             timeout: Entering the block raises TimeoutError after waiting for this many seconds. By
                 default it waits indefinitely.
+            label: What `holder` reports. The default is the host name and the process id.
         """
-        return AsyncLock(self, name, ttl, timeout)
+        return AsyncLock(self, name, ttl, timeout, label)
+
+    async def holder(self, name: Bytes, *, timeout: float | None = None) -> Holder | None:
+        """Return who holds the lock or leads the election `name`, or None if nobody does.
+
+        That may change at any moment, so use it for display, and a `fence` for safety.
+
+        Args:
+            timeout: As in `get`.
+        """
+        reader, _ = await self._reader(timeout)
+        waiters = await reader.range((Name(name).waiters, b"", b""), None)
+        return next(iter(queue_of(waiters)), None)
 
     async def lead(
-        self, name: Bytes, main: Callable[..., Awaitable[T]], *, ttl: Duration = 10
+        self, name: Bytes, main: Callable[..., Awaitable[T]], *, ttl: Duration = 10, label: str = ""
     ) -> T:
         """Win the leader election `name`, then run `main(lock)` or `main()` and return its result.
 
@@ -615,8 +640,9 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         Args:
             ttl: If the leader dies, another candidate takes over after about this many seconds, 10
                 by default.
+            label: As in `lock`.
         """
-        return await lead(lambda: self.lock(name, ttl), main)
+        return await lead(lambda: self.lock(name, ttl, label=label), main)
 
     # ----------------------------------------------------------------- Python values and machines
     @overload

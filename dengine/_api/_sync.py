@@ -36,11 +36,12 @@ from dengine._model.types import (
     public,
 )
 from dengine._recipes.deletions import delete_in_chunks
+from dengine._recipes.feeds import IDLE_CHECK_S, Source
 from dengine._recipes.interfaces import Batch, MachineProxy, RangeIterator, Watch
 from dengine._recipes.leases import Lease
-from dengine._recipes.locks import Lock, fenced, fenced_count, lead
+from dengine._recipes.locks import Holder, Lock, Name, fenced, fenced_count, lead, queue_of
 from dengine._recipes.many import Progress, fill_batch
-from dengine._recipes.mirrors import IDLE_CHECK_S, Mirror
+from dengine._recipes.mirrors import Mirror
 from dengine._recipes.once import once
 from dengine._recipes.transact import Retries, backoff
 from dengine._recipes.transact._sync import Reader, Transaction, run
@@ -555,25 +556,34 @@ class Database(Sealed, DictOperations):
         return self._watch((key, prefix, start, end), since, previous, timeout)
 
     def mirror(
-        self, prefix: Bytes = b"", *, on_change: Callable[[Event], object] | None = None
+        self,
+        prefix: Bytes = b"",
+        *,
+        on_change: Callable[[Event], object] | None = None,
+        consistency: Consistency | None = None,
     ) -> Mirror:
         """Return a live, read-only dict of the keys that begin with `prefix`.
 
             with db.mirror("users/") as users:
                 users[b"users/1"]
 
-        While the cluster is unreachable, the mirror keeps its last contents.
+        It opens once it has the keys and may watch them. After any later error it keeps its last
+        contents, is `stale`, and tries again until it or the store is closed.
 
         Args:
             on_change: Called with each Event after the dict is updated, in the mirror's thread or
                 task. In a task it may be a coroutine function. If it falls so far behind that the
                 history is compacted, it gets the difference as one event.
+            consistency: With "eventual", it starts with the keys of any node, even without a
+                majority, and is `stale` until it has read them linearizably.
         """
-        return Mirror(
-            lambda: self._read_mirror(prefix),
-            lambda since: self.watch(prefix=prefix, since=since, timeout=IDLE_CHECK_S),
-            on_change,
+        source = Source(
+            raw := as_bytes(prefix),
+            lambda consistency: self._read_mirror(raw, consistency),
+            lambda: self.watch(prefix=raw, timeout=IDLE_CHECK_S),
+            lambda compare, seconds: self.txn(compare, timeout=seconds),
         )
+        return Mirror(source, on_change, consistency)
 
     # --------------------------------------------------------------------------- leases and locks
     def lease(self, ttl: Duration = 10, *, timeout: float | None = None) -> Lease:
@@ -586,7 +596,9 @@ class Database(Sealed, DictOperations):
         """
         return Lease(self, ttl, timeout)
 
-    def lock(self, name: Bytes, ttl: Duration = 10, timeout: float | None = None) -> Lock:
+    def lock(
+        self, name: Bytes, ttl: Duration = 10, timeout: float | None = None, *, label: str = ""
+    ) -> Lock:
         """Return a fair lock with a fencing token, as a context manager. See `Lock`.
 
         Args:
@@ -594,10 +606,25 @@ class Database(Sealed, DictOperations):
                 seconds, 10 by default.
             timeout: Entering the block raises TimeoutError after waiting for this many seconds. By
                 default it waits indefinitely.
+            label: What `holder` reports. The default is the host name and the process id.
         """
-        return Lock(self, name, ttl, timeout)
+        return Lock(self, name, ttl, timeout, label)
 
-    def lead(self, name: Bytes, main: Callable[..., T], *, ttl: Duration = 10) -> T:
+    def holder(self, name: Bytes, *, timeout: float | None = None) -> Holder | None:
+        """Return who holds the lock or leads the election `name`, or None if nobody does.
+
+        That may change at any moment, so use it for display, and a `fence` for safety.
+
+        Args:
+            timeout: As in `get`.
+        """
+        reader, _ = self._reader(timeout)
+        waiters = reader.range((Name(name).waiters, b"", b""), None)
+        return next(iter(queue_of(waiters)), None)
+
+    def lead(
+        self, name: Bytes, main: Callable[..., T], *, ttl: Duration = 10, label: str = ""
+    ) -> T:
         """Win the leader election `name`, then run `main(lock)` or `main()` and return its result.
 
         If leadership is lost, a coroutine is cancelled, and a blocking `main` must return once
@@ -607,8 +634,9 @@ class Database(Sealed, DictOperations):
         Args:
             ttl: If the leader dies, another candidate takes over after about this many seconds, 10
                 by default.
+            label: As in `lock`.
         """
-        return lead(lambda: self.lock(name, ttl), main)
+        return lead(lambda: self.lock(name, ttl, label=label), main)
 
     # ----------------------------------------------------------------- Python values and machines
     @overload

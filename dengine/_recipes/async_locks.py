@@ -47,9 +47,14 @@ class AsyncLock(BaseLock[asyncio.Event]):
     _statement = "async with"
 
     def __init__(
-        self, backend: AsyncLeaseBackend, name: Bytes, ttl: Duration, timeout: float | None
+        self,
+        backend: AsyncLeaseBackend,
+        name: Bytes,
+        ttl: Duration,
+        timeout: float | None,
+        label: str = "",
     ) -> None:
-        super().__init__(backend, name, ttl, timeout)
+        super().__init__(backend, name, ttl, timeout, label)
         self._in_use = False
 
     async def __aenter__(self) -> Self:

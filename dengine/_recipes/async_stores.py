@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Protocol, TypeVar
 
 from dengine._model.arguments import Duration, Fence, LeaseOrId
+from dengine._model.types import Consistency, Entry, Event
 from dengine._recipes.async_locks import AsyncLock
 from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch
 from dengine._recipes.transact._async import AsyncTransaction
@@ -34,7 +35,10 @@ class AsyncStoreLike(Protocol):
         lease: LeaseOrId | None = None,
         fence: Fence | None = None,
     ) -> Awaitable[int]: ...
-    def delete(self, key: str, *, fence: Fence | None) -> Awaitable[bool]: ...
+    def entry(self, key: str) -> Awaitable[Entry | None]: ...
+    def delete(
+        self, key: str, *, if_revision: int | None, fence: Fence | None
+    ) -> Awaitable[bool]: ...
     def touch(
         self, key: str, ttl: Duration | None, *, fence: Fence | None = None
     ) -> Awaitable[bool]: ...
@@ -59,6 +63,14 @@ class AsyncStoreLike(Protocol):
         *,
         prefix: str | None,
         since: int | None,
+        previous: bool,
         timeout: float | None,
     ) -> AsyncWatch: ...
+    def mirror(
+        self,
+        prefix: str,
+        *,
+        on_change: Callable[[Event], object] | None,
+        consistency: Consistency | None,
+    ) -> object: ...
     def lock(self, name: str, ttl: Duration) -> AsyncLock: ...

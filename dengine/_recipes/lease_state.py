@@ -258,8 +258,9 @@ class Renewals(Generic[L]):
         self._forget_lost()
 
     def _forget_lost(self) -> None:
-        for id in [id for id, lease in self._held.copy().items() if lease.lost]:
-            self.discard(id)
+        for id, lease in self._held.copy().items():
+            if lease.lost and self._held.pop(id, None) and not lease._exiting:
+                log.warning("lease %d is no longer renewed, because %s", id, lease.why)
 
     def release_later(self, id: int, lease: L, error: Error) -> bool:
         """Record a failed release, and return whether it will be retried."""

@@ -21,7 +21,7 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from bisect import insort
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from inspect import (
     Parameter,
@@ -125,9 +125,21 @@ def is_lock_key(key: bytes, lease: int | None) -> bool:
     return key.endswith(b"%b%016x" % (WAITERS, lease))
 
 
-def owner() -> str:
-    """Return the value of a lock's key: the host name and process id of the contender."""
-    return f"{socket.gethostname()} {os.getpid()}"
+@public
+class Holder(NamedTuple):
+    """Who holds a lock or leads an election, as returned by `holder`.
+
+    `token` is its fencing token. `label` is that of `lock` or `lead`, or else a host name and a
+    process id.
+    """
+
+    token: int
+    label: str
+
+
+def queue_of(keys: Iterable[tuple[bytes, bytes, int]]) -> list[Holder]:
+    """Return the holder and the waiters, given the keys of one lock with values and revisions."""
+    return sorted(Holder(token, value.decode(errors="replace")) for _, value, token in keys)
 
 
 def new_lease_id() -> int:
@@ -193,7 +205,11 @@ class BaseLock(ABC, Generic[E]):
         name: Bytes,
         ttl: Duration,
         timeout: float | None,
+        label: str,
     ) -> None:
+        if not isinstance(label, str):
+            raise TypeError(f"the label must be a str, not {type(label).__name__}")
+        self._label = label
         self._backend = backend
         self._name = Name(name)
         self._timeout = timeout
@@ -235,6 +251,10 @@ class BaseLock(ABC, Generic[E]):
     def __repr__(self) -> str:
         return f"<dengine.{type(self).__name__} {self._name}, token {self.token}, {self._lease!r}>"
 
+    def _owner(self) -> str:
+        """Return the value of our key."""
+        return self._label or f"{socket.gethostname()} {os.getpid()}"
+
     def _campaign(self, previous: BaseLock[E] | None) -> Self:
         """Make this lock wait through outages. `previous` is the one that this candidate lost."""
         self._retry_unavailable = True
@@ -273,7 +293,7 @@ class BaseLock(ABC, Generic[E]):
             entry = await resolve(
                 self._backend._lock_entry(self._name.key(self._abandoned), SHORT_TIMEOUT_S)
             )
-            if entry is not None and entry.value == owner().encode():
+            if entry is not None and entry.value == self._owner().encode():
                 await resolve(self._backend._revoke(self._abandoned, None))
             self._abandoned = 0
 
@@ -294,7 +314,7 @@ class BaseLock(ABC, Generic[E]):
         try:
             self._lease._expect_grant(id)
             self._revision, self._is_first = await resolve(
-                self._backend._join_lock(self._name.key(id), owner(), id, ttl, seconds)
+                self._backend._join_lock(self._name.key(id), self._owner(), id, ttl, seconds)
             )
         except (RequestError, NotProposedError):
             self._lease._forget_grant()
@@ -432,9 +452,14 @@ class Lock(BaseLock[threading.Event]):
     _next_block = None
 
     def __init__(
-        self, backend: LeaseBackend, name: Bytes, ttl: Duration, timeout: float | None
+        self,
+        backend: LeaseBackend,
+        name: Bytes,
+        ttl: Duration,
+        timeout: float | None,
+        label: str = "",
     ) -> None:
-        super().__init__(backend, name, ttl, timeout)
+        super().__init__(backend, name, ttl, timeout, label)
         # Empty unless the lock is in use. It is a dict because `setdefault` is atomic.
         self._claims: dict[str, Claim] = {}
 

@@ -1,48 +1,46 @@
 """Mirrors: read-only dicts that a thread or a task keeps in sync with the keys under a prefix.
 
-A mirror applies the events of a watch. If the watch falls behind compaction, the mirror reads all
-keys again and reports the difference as one event. Its owner supplies the read and the watch.
+A mirror applies the events of a watch. After a gap or an error, it reads all keys again and reports
+the difference as one event. feeds.py makes the requests.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 import os
 import threading
 import weakref
 from abc import abstractmethod
-from collections.abc import Awaitable, Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from contextlib import suppress
 from inspect import isawaitable, iscoroutine, iscoroutinefunction
-from typing import TYPE_CHECKING, NamedTuple, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Self, TypeVar, overload
 
 from dengine import errors
-from dengine._model.types import Change, Event, public
-from dengine._recipes.interfaces import AsyncWatch, Watch
+from dengine._model.arguments import check_consistency
+from dengine._model.types import Change, Consistency, Event, public
+from dengine._recipes.blocking import resolve, run_blocking
+from dengine._recipes.feeds import IDLE_CHECK_S, Feed, Source, State
+from dengine._recipes.interfaces import Watch
 from dengine._recipes.sets import TextSet
 from dengine._recipes.tasks import release_cancellation
+from dengine._system.clock import monotonic
 from dengine._system.threads import start_thread
 
 if TYPE_CHECKING:
     import asyncio
 
-RETRY_DELAY_S = 0.5  # delay after the cluster was unavailable
+EVENT_S = 0.002  # `wait` expects an event for this long, and then asks the store
+ASK_S = 5.0  # the timeout of that request
 CALLBACK_FAILED = "on_change raised an exception; the mirror keeps running"
 NOT_AWAITED = (
     "on_change is async, but this mirror is blocking; pass a plain function, or use "
     "Engine.mirror or AsyncClient.mirror"
 )
 CLOSED = "the mirror is closed"
-IDLE_CHECK_S = 1.0  # watch timeout, after which an idle mirror checks that it is still referenced
 T = TypeVar("T")
 log = logging.getLogger("dengine.mirror")
-
-
-class State(NamedTuple):
-    """All mirrored keys, and the store revision at which they were read."""
-
-    items: dict[bytes, bytes]
-    revision: int
 
 
 class Keys(TextSet[bytes], KeysView[bytes]):
@@ -71,11 +69,21 @@ class Items(TextSet[tuple[bytes, bytes]], ItemsView[bytes, bytes]):
 class BaseMirror(Mapping[bytes, bytes]):
     """The dict behind Mirror and AsyncMirror. Every read sees a whole revision."""
 
-    def __init__(self, on_change: Callable[[Event], object] | None) -> None:
+    def __init__(
+        self,
+        feed: Feed,
+        on_change: Callable[[Event], object] | None,
+        consistency: Consistency | None,
+    ) -> None:
+        check_consistency(consistency)
         self.revision: int = 0
         """The store revision that the mirror reflects."""
         self.stale: bool = False
-        """True while no node with a leader is reachable, so the keys may be out of date."""
+        """True while the mirror is not being updated, so the keys may be out of date."""
+        self.error: Exception | None = None
+        """The latest reason why the mirror is stale, or None. It keeps trying by itself."""
+        self._feed = feed
+        self._is_eventual = consistency == "eventual"
         self._on_change = on_change
         self._items: dict[bytes, bytes] = {}
         self._lock = threading.RLock()  # a signal handler may read in the middle of a read
@@ -98,6 +106,11 @@ class BaseMirror(Mapping[bytes, bytes]):
         self._check()
         with self._lock:
             return self._items[key.encode() if isinstance(key, str) else key]
+
+    def _stored(self, key: bytes) -> bytes | None:
+        self._check()
+        with self._lock:
+            return self._items.get(key)
 
     if TYPE_CHECKING:  # the inherited method accepts text too
 
@@ -143,8 +156,19 @@ class BaseMirror(Mapping[bytes, bytes]):
     def _notify(self) -> None:
         """Wake the callers of `wait`."""
 
-    def _begin(self, state: State) -> None:
-        self._items, self.revision = state
+    @abstractmethod
+    async def _wait_for_change(self, revision: int, seconds: float) -> bool:
+        """Return whether the mirror has left `revision`, or has ended, within `seconds`."""
+
+    @abstractmethod
+    async def _finish_callback(self, result: object) -> None:
+        """Handle what `on_change` has returned."""
+
+    async def _begin(self) -> None:
+        feed = self._feed
+        state = resolve(feed.source.read("eventual")) if self._is_eventual else feed.load()
+        self._items, self.revision = await state
+        self.stale = self._is_eventual
         self._error = None
 
     def _end(self, error: errors.Error) -> None:
@@ -152,45 +176,70 @@ class BaseMirror(Mapping[bytes, bytes]):
             self._error = error
             self._notify()
 
-    def _advance(self, revision: int) -> None:
-        """Move on to a revision that changed none of the mirrored keys."""
-        if revision > self.revision:
+    def _advance(self, revision: int, expected: int | None = None) -> None:
+        """Move on to a revision that has the same keys, unless the mirror has left `expected`."""
+        with self._lock:
+            if revision <= self.revision or expected not in (None, self.revision):
+                return
             self.revision = revision
-            self._notify()
+        self._notify()
 
-    def _process(self, found: Event | State | errors.UnavailableError) -> object:
-        """Process what the watch produced, and return the result of `on_change`, if it ran."""
-        was_stale = self.stale
-        self.stale = isinstance(found, errors.UnavailableError)
-        if isinstance(found, errors.UnavailableError):
-            if not was_stale:
-                log.warning("a mirror is not being updated: %s", found)
+    def _process(self, found: Event | State | Exception) -> object:
+        """Process what the feed produced, and return the result of `on_change`, if it ran."""
+        if isinstance(found, Exception):
+            if type(found) is not type(self.error):
+                log.warning("a mirror is not being updated, and keeps trying: %s", found)
+            self.error, self.stale = found, True
             return None
+        if self.error is not None:
+            log.info("a mirror is being updated again")
         if isinstance(found, State):
             return self._resync(found)
+        self.stale, self.error = False, None
         if found.changes:
             return self._apply(found)
         self._advance(found.revision)
         return None
 
-    def _check_wait(self, revision: int, in_callback: bool) -> None:
+    async def _wait(self, revision: int, seconds: float | None, in_callback: bool) -> None:
+        self._check()
         if in_callback and self.revision < revision:
             raise RuntimeError(
                 "wait() inside on_change would never return, because the mirror "
                 "advances only after on_change returns"
             )
+        end = monotonic() + (math.inf if seconds is None else seconds)
+        pause_s = EVENT_S
+        while self._error is None:
+            with self._lock:
+                current, count = self.revision, len(self._items)
+            if current >= revision:
+                break
+            if await self._wait_for_change(current, max(0.0, min(pause_s, end - monotonic()))):
+                pause_s = EVENT_S
+            elif (left := min(end - monotonic(), ASK_S)) > 0:
+                self._advance(await self._feed.unchanged_until(current, count, left), current)
+                pause_s = IDLE_CHECK_S
+            else:
+                raise TimeoutError(
+                    f"timed out waiting for revision {revision}; the mirror is at "
+                    f"revision {self.revision}"
+                )
+        self._check()
 
     def _apply(self, event: Event) -> object:
         """Apply an event, then call `on_change`."""
         changes = []
         with self._lock:
+            # `wait` may have moved past changes that cancel out.
+            items = self._items if event.revision > self.revision else {}
             for change in event.changes:
-                changes.append(change._replace(previous=self._items.get(change.key)))
+                changes.append(change._replace(previous=items.get(change.key)))
                 if change.value is None:
-                    self._items.pop(change.key, None)
+                    items.pop(change.key, None)
                 else:
-                    self._items[change.key] = change.value
-            self.revision = event.revision
+                    items[change.key] = change.value
+            self.revision = max(self.revision, event.revision)
         self._notify()
         return self._call_on_change(event.revision, changes)
 
@@ -206,6 +255,7 @@ class BaseMirror(Mapping[bytes, bytes]):
         with self._lock:
             self._items = items
             self.revision = revision
+            self.stale, self.error = False, None
         self._notify()
         return self._call_on_change(revision, changes)
 
@@ -233,24 +283,20 @@ class Mirror(BaseMirror):
 
     def __init__(
         self,
-        read: Callable[[], State],
-        watch: Callable[[int], Watch],
+        source: Source,
         on_change: Callable[[Event], object] | None,
+        consistency: Consistency | None,
     ) -> None:
-        """`read` returns the current state, and `watch` the events after a revision."""
         if iscoroutinefunction(on_change):
             raise errors.RequestError(NOT_AWAITED)
-        super().__init__(on_change)
+        self._closed = threading.Event()
+        super().__init__(feed := Feed(source, self._closed.wait), on_change, consistency)
         self._change = threading.Condition()
         self._pid = os.getpid()  # after a fork by uWSGI, the thread still seems to be alive
-        self._begin(read())
-        self._watch = watch(self.revision)
+        run_blocking(self._begin())
         reference = weakref.ref(self) if on_change is None else lambda: self
         self._thread = threading.Thread(
-            target=_follow,
-            daemon=True,
-            name="dengine-mirror",
-            args=(reference, read, watch, self._watch),
+            target=lambda: run_blocking(follow(reference, feed)), daemon=True, name="dengine-mirror"
         )
         start_thread(self._thread)
 
@@ -259,17 +305,18 @@ class Mirror(BaseMirror):
 
         Raises TimeoutError after `timeout` seconds.
         """
-        self._check()
-        self._check_wait(revision, self._thread is threading.current_thread())
+        run_blocking(self._wait(revision, timeout, self._thread is threading.current_thread()))
+
+    async def _wait_for_change(self, revision: int, seconds: float) -> bool:
         with self._change:
-            if not self._change.wait_for(
-                lambda: self.revision >= revision or self._error is not None, timeout
-            ):
-                raise TimeoutError(
-                    f"timed out waiting for revision {revision}; the mirror is at "
-                    f"revision {self.revision}"
-                )
-        self._check()
+            return self._change.wait_for(
+                lambda: self.revision != revision or self._error is not None, seconds
+            )
+
+    async def _finish_callback(self, result: object) -> None:
+        if iscoroutine(result):
+            result.close()
+            log.error(NOT_AWAITED)
 
     def _notify(self) -> None:
         with self._change:
@@ -278,16 +325,15 @@ class Mirror(BaseMirror):
     def _is_running(self) -> bool:
         return self._pid == os.getpid()
 
-    def _replace_watch(self, watch: Watch) -> None:
-        """Record the watch that the thread follows after a gap, so that `close` can end it."""
-        self._watch = watch
-
     def close(self) -> None:
         """Stop updating the mirror. Later reads raise ClosedError."""
         self._end(errors.ClosedError(CLOSED))
         if not self._is_running():
             return
-        self._watch.close()
+        self._feed.is_closed = True
+        self._closed.set()
+        if isinstance(watch := self._feed.watch, Watch):
+            watch.close()
         if self._thread.is_alive() and self._thread is not threading.current_thread():
             self._thread.join()
 
@@ -298,50 +344,23 @@ class Mirror(BaseMirror):
         self.close()
 
 
-def _follow(
-    reference: Callable[[], Mirror | None],
-    read: Callable[[], State],
-    watch: Callable[[int], Watch],
-    events: Watch,
-) -> None:
-    """The body of a mirror's thread. The watch has a timeout of IDLE_CHECK_S."""
-    ended: errors.Error = errors.ClosedError("the mirror's watch was closed")
+async def follow(reference: Callable[[], BaseMirror | None], feed: Feed) -> None:
+    """The body of a mirror's thread or task."""
+    ended = errors.ClosedError("the mirror's store, or its event loop, was closed")
     try:
-        while (found := _next(events, read)) is not None:
-            mirror = reference()
-            if mirror is None or mirror._error is not None:
+        while (found := await feed.next()) is not None:
+            if (mirror := reference()) is None or mirror._error is not None:
                 break
-            if iscoroutine(result := mirror._process(found)):
-                result.close()
-                log.error(NOT_AWAITED)
-            if isinstance(found, State):
-                events.close()
-                events = watch(found.revision)
-                mirror._replace_watch(events)
+            await mirror._finish_callback(mirror._process(found))
+            if mirror._error is not None:
+                break
             del mirror
-    except errors.Error as error:
+    except errors.ClosedError as error:
         ended = error
-    except Exception as error:
-        ended = errors.ClosedError(f"the mirror stopped because of {error!r}; create a new one")
-    events.close()
-    if (mirror := reference()) is not None:
-        mirror._end(ended)
-
-
-def _next(
-    events: Watch, read: Callable[[], State]
-) -> Event | State | errors.UnavailableError | None:
-    """Return the next event (empty on a timeout), a new state after a gap, or None once closed."""
-    try:
-        try:
-            return next(events, None)
-        except errors.CompactedError:
-            return read()
-    except errors.UnavailableError as error:
-        threading.Event().wait(RETRY_DELAY_S)
-        return error
-    except TimeoutError:
-        return Event(events.revision, ())
+    finally:
+        await feed.end_watch()
+        if (mirror := reference()) is not None:
+            mirror._end(ended)
 
 
 @public
@@ -351,36 +370,39 @@ class AsyncMirror(BaseMirror):
     A task in the current event loop updates it. `on_change` may be a coroutine function.
     """
 
-    _first_watch: AsyncWatch  # set together with the task
-
     def __init__(
         self,
-        read: Callable[[], Awaitable[State]],
-        watch: Callable[[int], AsyncWatch],
+        source: Source,
         on_change: Callable[[Event], object] | None,
+        consistency: Consistency | None,
     ) -> None:
-        super().__init__(on_change)
-        self._read = read
-        self._watch = watch
+        from asyncio import sleep
+
+        super().__init__(Feed(source, sleep), on_change, consistency)
         self._waiting: set[tuple[asyncio.AbstractEventLoop, asyncio.Event]] = set()
         self._task: asyncio.Task[None] | None = None
 
     async def wait(self, revision: int, timeout: float | None = None) -> None:  # noqa: ASYNC109
         """Wait until the mirror reflects `revision`. Raise TimeoutError after `timeout` seconds."""
+        from asyncio import current_task
+
+        await self._wait(revision, timeout, self._task is current_task())
+
+    async def _wait_for_change(self, revision: int, seconds: float) -> bool:
         import asyncio
 
-        self._check_wait(revision, self._task is asyncio.current_task())
         changed = asyncio.Event()
         waiter = asyncio.get_running_loop(), changed
         self._waiting.add(waiter)  # before the check, as the mirror may run in another thread
         try:
-            async with asyncio.timeout(timeout):
-                while self.revision < revision and self._error is None:
+            if self.revision == revision and self._error is None:
+                async with asyncio.timeout(seconds):
                     await changed.wait()
-                    changed.clear()
+        except TimeoutError:
+            return False
         finally:
             self._waiting.discard(waiter)
-        self._check()
+        return True
 
     def _notify(self) -> None:
         for loop, changed in self._waiting.copy():
@@ -393,9 +415,8 @@ class AsyncMirror(BaseMirror):
     async def __aenter__(self) -> Self:
         from asyncio import create_task
 
-        self._begin(await self._read())
-        self._first_watch = self._watch(self.revision)
-        self._task = create_task(self._follow(self._first_watch))
+        await self._begin()
+        self._task = create_task(follow(lambda: self, self._feed))
         self._task.add_done_callback(release_cancellation)
         return self
 
@@ -413,43 +434,14 @@ class AsyncMirror(BaseMirror):
         if task.get_loop() is get_running_loop():
             task.cancel()
             await wait([task])
-            await self._first_watch.aclose()  # in case the task was cancelled before it started
+            await self._feed.end_watch()  # in case the task was cancelled before it started
         else:
             with suppress(RuntimeError):  # that loop is closed
                 task.get_loop().call_soon_threadsafe(task.cancel)
 
-    async def _follow(self, events: AsyncWatch) -> None:
-        ended: errors.Error = errors.ClosedError("the mirror's watch was closed")
-        try:
-            while self._error is None and (found := await self._next(events)) is not None:
-                result = self._process(found)
-                if isinstance(found, State):
-                    await events.aclose()
-                    events = self._watch(found.revision)
-                if isawaitable(result):
-                    await self._await_callback(result)
-        except errors.Error as error:
-            ended = error
-        finally:
-            await events.aclose()
-            self._end(ended)
-
-    async def _next(self, events: AsyncWatch) -> Event | State | errors.UnavailableError | None:
-        """The async version of the module's `_next`."""
-        from asyncio import sleep
-
-        try:
-            try:
-                return await anext(events, None)
-            except errors.CompactedError:
-                return await self._read()
-        except errors.UnavailableError as error:
-            await sleep(RETRY_DELAY_S)
-            return error
-        except TimeoutError:
-            return Event(events.revision, ())
-
-    async def _await_callback(self, result: Awaitable[object]) -> None:
+    async def _finish_callback(self, result: object) -> None:
+        if not isawaitable(result):
+            return
         from asyncio import CancelledError
 
         try:

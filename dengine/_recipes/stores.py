@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import Protocol, TypeVar
 
 from dengine._model.arguments import Duration, Fence, LeaseOrId
+from dengine._model.types import Consistency, Entry, Event
 from dengine._recipes.interfaces import Batch, RangeIterator, Watch
 from dengine._recipes.locks import Lock
 from dengine._recipes.transact._sync import Transaction
@@ -31,7 +32,8 @@ class StoreLike(Protocol):
         lease: LeaseOrId | None = None,
         fence: Fence | None = None,
     ) -> int: ...
-    def delete(self, key: str, *, fence: Fence | None) -> bool: ...
+    def entry(self, key: str) -> Entry | None: ...
+    def delete(self, key: str, *, if_revision: int | None, fence: Fence | None) -> bool: ...
     def touch(self, key: str, ttl: Duration | None, *, fence: Fence | None = None) -> bool: ...
     def items(
         self, *, prefix: str, start: str | bytes, end: str | None, limit: int | None, reverse: bool
@@ -54,6 +56,14 @@ class StoreLike(Protocol):
         *,
         prefix: str | None,
         since: int | None,
+        previous: bool,
         timeout: float | None,
     ) -> Watch: ...
+    def mirror(
+        self,
+        prefix: str,
+        *,
+        on_change: Callable[[Event], object] | None,
+        consistency: Consistency | None,
+    ) -> object: ...
     def lock(self, name: str, ttl: Duration) -> Lock: ...

@@ -22,6 +22,7 @@ class Cluster:
 
     header = ANY  # for a request
     members: frozenset[str] = frozenset()  # two clusters have none in common
+    changes = 0  # how often it has moved on to another cluster
     unreached_since = inf  # when the first of the searches began that have failed in a row
 
     def learn(self, value: str) -> None:
@@ -29,6 +30,7 @@ class Cluster:
         if re.fullmatch(r"[0-9a-f.]{1,200}", value):
             members = frozenset(value.split("."))
             if self.header == ANY or members & self.members:
+                self.changes += bool(self.members) and not members & self.members
                 self.members = members
                 self.header = f"Dengine-Cluster: {value}\r\n"
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
 from dengine._model.arguments import MAX_KEYS, Duration, Fence, LeaseOrId, check_range, pairs_of
 from dengine._model.interrupts import pass_interrupt
-from dengine._model.types import public
+from dengine._model.types import Consistency, public
 from dengine._recipes.backend._async import AsyncBackend
 from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch
 from dengine._recipes.many import Progress
@@ -23,12 +23,14 @@ from dengine.typed._base import (
     NO_DEFAULT,
     AsyncTransactionBase,
     AsyncTypedBase,
+    TypedEntry,
     TypedEvent,
     View,
     allows_none,
     is_true,
     key_error,
 )
+from dengine.typed._mirrors import AsyncTypedMirror, with_typed_events
 
 if TYPE_CHECKING:
     from _typeshed import SupportsKeysAndGetItem
@@ -66,6 +68,12 @@ class AsyncTyped(AsyncTypedBase[T]):
         except Exception as error:
             raise decode_error(key, error) from error
 
+    async def entry(self, key: str) -> TypedEntry[T] | None:
+        """Return the key's value with the `mod_revision` that `if_revision` needs, or None."""
+        if (found := await self._store.entry(key := self._key(key))) is None:
+            return None
+        return TypedEntry(self._decode(key, found.value), found.mod_revision, found.revision)
+
     async def get_many(self, keys: Iterable[str]) -> list[T | None]:
         """Return the values of several keys at one revision, with None for a missing key."""
         names = self._keys(keys)
@@ -76,16 +84,21 @@ class AsyncTyped(AsyncTypedBase[T]):
         key: str,
         value: T,
         *,
+        if_revision: int | None = None,
         ttl: Duration | None = None,
         lease: LeaseOrId | None = None,
         fence: Fence | None = None,
     ) -> int:
         """Set a key and return the revision of the write. See `AsyncDatabase.put`."""
-        return await self._store.put(*self._encode(key, value), ttl=ttl, lease=lease, fence=fence)
+        return await self._store.put(
+            *self._encode(key, value), if_revision=if_revision, ttl=ttl, lease=lease, fence=fence
+        )
 
-    async def delete(self, key: str, *, fence: Fence | None = None) -> bool:
-        """Delete a key and return whether it existed."""
-        return await self._store.delete(self._key(key), fence=fence)
+    async def delete(
+        self, key: str, *, if_revision: int | None = None, fence: Fence | None = None
+    ) -> bool:
+        """Delete a key and return whether it existed. See `AsyncDatabase.delete`."""
+        return await self._store.delete(self._key(key), if_revision=if_revision, fence=fence)
 
     async def touch(self, key: str, ttl: Duration | None, *, fence: Fence | None = None) -> bool:
         """Replace the key's TTL, and return whether the key exists."""
@@ -226,15 +239,32 @@ class AsyncTyped(AsyncTypedBase[T]):
         *,
         prefix: str | None = None,
         since: int | None = None,
+        previous: bool = False,
         timeout: float | None = None,
     ) -> AsyncTypedWatch[T]:
         """Watch a key, a prefix or the whole view. See `AsyncDatabase.watch`."""
         if key is None:
-            watch = self._store.watch(prefix=self._key(prefix or ""), since=since, timeout=timeout)
+            prefix = self._key(prefix or "")
         else:  # the store rejects a key together with a prefix
             key = self._key(key)
-            watch = self._store.watch(key=key, prefix=prefix, since=since, timeout=timeout)
+        watch = self._store.watch(
+            key, prefix=prefix, since=since, previous=previous, timeout=timeout
+        )
         return AsyncTypedWatch(self, watch)
+
+    def mirror(
+        self,
+        *,
+        on_change: Callable[[TypedEvent[T]], object] | None = None,
+        consistency: Consistency | None = None,
+    ) -> AsyncTypedMirror[T]:
+        """Return a live, read-only dict of the view's keys. See `AsyncDatabase.mirror`.
+
+        `on_change` is not told of a value of the wrong type, which is logged instead.
+        """
+        callback = with_typed_events(self, on_change)
+        mirror = self._store.mirror(self._prefix, on_change=callback, consistency=consistency)
+        return AsyncTypedMirror(self, mirror)
 
     @overload
     async def pop(self, key: str) -> T: ...

@@ -20,7 +20,7 @@ from collections.abc import (
 from functools import partial
 from itertools import chain, compress, filterfalse, islice, repeat
 from operator import length_hint
-from types import NoneType
+from types import MappingProxyType, NoneType
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypedDict, TypeVar, get_args
 
 from dengine._model.arguments import check_key_list
@@ -52,13 +52,51 @@ BATCHED: tuple[type, ...] = Mapping, list, tuple, type({}.items())
 is_lock = re.compile(WAITERS + rb"[0-9a-f]{16}\Z").search
 
 
-@public
-class TypedEvent(NamedTuple, Generic[T]):
-    """The changes to a typed view at one revision: new values by key, and the deleted keys."""
-
+class EventFields(NamedTuple, Generic[T]):
     revision: int
     values: dict[str, T]
     deleted: list[str]
+
+
+@public
+class TypedEvent(EventFields[T]):
+    """The changes to a typed view at one revision: new values by key, and the deleted keys.
+
+    It is a named tuple of `revision`, `values` and `deleted`.
+    """
+
+    previous: Mapping[str, T] = MappingProxyType({})
+    """The old values of the changed keys that had one, in a mirror or with `previous=True`."""
+
+
+@public
+class TypedEntry(NamedTuple, Generic[T]):
+    """A key's value, the revision of its last change, and the store's revision at the read."""
+
+    value: T
+    mod_revision: int
+    revision: int
+
+
+class Decoded(Mapping[str, T]):
+    """Stored pairs without those of locks. A value is decoded whenever it is read."""
+
+    def __init__(self, view: View[T], pairs: Iterable[Pair]) -> None:
+        self._decode, self._prefix = view._codec.decode, view._prefix
+        self._data = {view._name(key): data for key, data in pairs if not is_lock(key)}
+
+    def __getitem__(self, key: str) -> T:
+        value: T = self._decode(self._prefix + key, self._data[key])
+        return value
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._data
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._data)
+
+    def __len__(self) -> int:
+        return len(self._data)
 
 
 if TYPE_CHECKING:
@@ -132,7 +170,10 @@ class View(Sealed, Generic[T]):
             self._item((each.key, each.value)) for each in changes if each.value is not None
         )
         deleted = [self._name(each.key) for each in changes if each.value is None]
-        return TypedEvent(event.revision, values, deleted)
+        typed = TypedEvent(event.revision, values, deleted)
+        if before := [(each.key, each.previous) for each in changes if each.previous is not None]:
+            typed.previous = Decoded(self, before)
+        return typed
 
 
 class TypedBase(View[T], MutableMapping[str, T]):

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
 from dengine._model.arguments import MAX_KEYS, Duration, Fence, LeaseOrId, check_range, pairs_of
 from dengine._model.interrupts import pass_interrupt
-from dengine._model.types import public
+from dengine._model.types import Consistency, public
 from dengine._recipes.backend._sync import Backend
 from dengine._recipes.blocking import run_blocking
 from dengine._recipes.interfaces import RangeIterator, Watch
@@ -23,12 +23,14 @@ from dengine.typed._base import (
     NO_DEFAULT,
     TransactionBase,
     TypedBase,
+    TypedEntry,
     TypedEvent,
     View,
     allows_none,
     is_true,
     key_error,
 )
+from dengine.typed._mirrors import TypedMirror, with_typed_events
 
 if TYPE_CHECKING:
     from _typeshed import SupportsKeysAndGetItem
@@ -66,6 +68,12 @@ class Typed(TypedBase[T]):
         except Exception as error:
             raise decode_error(key, error) from error
 
+    def entry(self, key: str) -> TypedEntry[T] | None:
+        """Return the key's value with the `mod_revision` that `if_revision` needs, or None."""
+        if (found := self._store.entry(key := self._key(key))) is None:
+            return None
+        return TypedEntry(self._decode(key, found.value), found.mod_revision, found.revision)
+
     def get_many(self, keys: Iterable[str]) -> list[T | None]:
         """Return the values of several keys at one revision, with None for a missing key."""
         names = self._keys(keys)
@@ -76,16 +84,21 @@ class Typed(TypedBase[T]):
         key: str,
         value: T,
         *,
+        if_revision: int | None = None,
         ttl: Duration | None = None,
         lease: LeaseOrId | None = None,
         fence: Fence | None = None,
     ) -> int:
         """Set a key and return the revision of the write. See `Database.put`."""
-        return self._store.put(*self._encode(key, value), ttl=ttl, lease=lease, fence=fence)
+        return self._store.put(
+            *self._encode(key, value), if_revision=if_revision, ttl=ttl, lease=lease, fence=fence
+        )
 
-    def delete(self, key: str, *, fence: Fence | None = None) -> bool:
-        """Delete a key and return whether it existed."""
-        return self._store.delete(self._key(key), fence=fence)
+    def delete(
+        self, key: str, *, if_revision: int | None = None, fence: Fence | None = None
+    ) -> bool:
+        """Delete a key and return whether it existed. See `Database.delete`."""
+        return self._store.delete(self._key(key), if_revision=if_revision, fence=fence)
 
     def touch(self, key: str, ttl: Duration | None, *, fence: Fence | None = None) -> bool:
         """Replace the key's TTL, and return whether the key exists."""
@@ -224,15 +237,32 @@ class Typed(TypedBase[T]):
         *,
         prefix: str | None = None,
         since: int | None = None,
+        previous: bool = False,
         timeout: float | None = None,
     ) -> TypedWatch[T]:
         """Watch a key, a prefix or the whole view. See `Database.watch`."""
         if key is None:
-            watch = self._store.watch(prefix=self._key(prefix or ""), since=since, timeout=timeout)
+            prefix = self._key(prefix or "")
         else:  # the store rejects a key together with a prefix
             key = self._key(key)
-            watch = self._store.watch(key=key, prefix=prefix, since=since, timeout=timeout)
+        watch = self._store.watch(
+            key, prefix=prefix, since=since, previous=previous, timeout=timeout
+        )
         return TypedWatch(self, watch)
+
+    def mirror(
+        self,
+        *,
+        on_change: Callable[[TypedEvent[T]], object] | None = None,
+        consistency: Consistency | None = None,
+    ) -> TypedMirror[T]:
+        """Return a live, read-only dict of the view's keys. See `Database.mirror`.
+
+        `on_change` is not told of a value of the wrong type, which is logged instead.
+        """
+        callback = with_typed_events(self, on_change)
+        mirror = self._store.mirror(self._prefix, on_change=callback, consistency=consistency)
+        return TypedMirror(self, mirror)
 
     @overload
     def pop(self, key: str) -> T: ...

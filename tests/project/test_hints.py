@@ -30,7 +30,7 @@ UNRESOLVED = {
     "Outcome": {"the class"},
     "Store": {"the class", "__init__", "__new__", "machine", "update"},
     "Typed": {"update"},
-    "TypedEvent": {"the class"},
+    "TypedEntry": {"the class"},
 }
 
 

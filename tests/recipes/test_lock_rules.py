@@ -154,7 +154,7 @@ def test_candidate_revokes_only_its_own_abandoned_lease() -> None:
     with locks.Lock(store, "a", 10, 0) as previous:
         id = previous._lease.id
     key = locks.Name("a").key(id)
-    store._join_lock(key, locks.owner(), id)
+    store._join_lock(key, previous._owner(), id)
     with locks.Lock(store, "a", 10, 0)._campaign(previous):
         assert store._lock_entry(key, 0) is None
     store._join_lock(key, "another process", id)

@@ -9,7 +9,6 @@ from collections.abc import Awaitable
 from typing import TYPE_CHECKING
 
 from dengine._core.calls import writes
-from dengine._core.calls.store import as_bytes
 from dengine._local.ranges import Range
 from dengine._local.read_view import AsyncPinReader
 from dengine._model.arguments import RangeArguments
@@ -19,8 +18,8 @@ from dengine._recipes.backend import Writes
 from dengine._recipes.backend._async import AsyncBackend
 from dengine._recipes.blocking import resolve
 from dengine._recipes.deletions import delete_in_chunks
+from dengine._recipes.feeds import State
 from dengine._recipes.interfaces import AsyncBatch, AsyncWatch
-from dengine._recipes.mirrors import State
 from dengine._recipes.transact._async import AsyncReader
 
 if TYPE_CHECKING:
@@ -66,9 +65,9 @@ class AsyncCoreBackend(AsyncBackend):
     async def _reader(self, timeout: float | None) -> tuple[AsyncReader, bool]:
         return AsyncPinReader(await self._pin(consistency="linearizable", timeout=timeout)), True
 
-    async def _read_mirror(self, prefix: Bytes) -> State:
-        pin = await self._pin(consistency="linearizable")
-        scan = pin.scan(as_bytes(prefix))
+    async def _read_mirror(self, prefix: bytes, consistency: Consistency) -> State:
+        pin = await self._pin(consistency=consistency)
+        scan = pin.scan(prefix)
         items: dict[bytes, bytes] = {}
         while page := await resolve(scan.take(PAGE_ITEMS, PAGE_BYTES)):  # others run between pages
             items.update(page)

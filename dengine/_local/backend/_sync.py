@@ -6,7 +6,6 @@ from abc import abstractmethod
 from typing import TYPE_CHECKING
 
 from dengine._core.calls import writes
-from dengine._core.calls.store import as_bytes
 from dengine._local.ranges import Range
 from dengine._local.read_view import PinReader
 from dengine._model.arguments import RangeArguments
@@ -14,8 +13,8 @@ from dengine._model.types import PAGE_BYTES, PAGE_ITEMS, Bytes, Consistency, Ite
 from dengine._recipes.backend import Writes
 from dengine._recipes.backend._sync import Backend
 from dengine._recipes.deletions import delete_in_chunks
+from dengine._recipes.feeds import State
 from dengine._recipes.interfaces import Batch, Watch
-from dengine._recipes.mirrors import State
 from dengine._recipes.takes import EVENT_WAIT_S, take
 from dengine._recipes.transact._sync import Reader
 
@@ -62,9 +61,9 @@ class CoreBackend(Backend):
     def _reader(self, timeout: float | None) -> tuple[Reader, bool]:
         return PinReader(self._pin(consistency="linearizable", timeout=timeout)), True
 
-    def _read_mirror(self, prefix: Bytes) -> State:
-        pin = self._pin(consistency="linearizable")
-        scan = pin.scan(as_bytes(prefix))
+    def _read_mirror(self, prefix: bytes, consistency: Consistency) -> State:
+        pin = self._pin(consistency=consistency)
+        scan = pin.scan(prefix)
         items: dict[bytes, bytes] = {}
         while page := scan.take(PAGE_ITEMS, PAGE_BYTES):  # others run between pages
             items.update(page)

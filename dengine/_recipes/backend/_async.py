@@ -9,8 +9,8 @@ from typing import Any, TypeVar
 from dengine._model.arguments import Fence, RangeArguments
 from dengine._model.types import Bytes, Consistency, Entry, Item, Page, Write
 from dengine._recipes.backend import MachineCalls, QueuePosition, RangePart, WatchedKeys, Writes
+from dengine._recipes.feeds import State
 from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch
-from dengine._recipes.mirrors import State
 from dengine._recipes.transact._async import AsyncReader
 
 T = TypeVar("T")
@@ -101,8 +101,8 @@ class AsyncBackend(ABC):
         self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None
     ) -> AsyncWatch: ...
     @abstractmethod
-    def _read_mirror(self, prefix: Bytes) -> Awaitable[State]:
-        """Read all keys under `prefix` linearizably, at one revision."""
+    def _read_mirror(self, prefix: bytes, consistency: Consistency) -> Awaitable[State]:
+        """Read all keys under `prefix` at one revision."""
 
     # ------------------------------------------------------------------ leases, locks and machines
     @abstractmethod

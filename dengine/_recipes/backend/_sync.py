@@ -10,8 +10,8 @@ from dengine._model.arguments import Fence, RangeArguments
 from dengine._model.types import Bytes, Consistency, Entry, Item, Page, Write
 from dengine._recipes.backend import MachineCalls, QueuePosition, RangePart, WatchedKeys, Writes
 from dengine._recipes.blocking import run_blocking
+from dengine._recipes.feeds import State
 from dengine._recipes.interfaces import Batch, RangeIterator, Watch
-from dengine._recipes.mirrors import State
 from dengine._recipes.transact._sync import Reader
 
 T = TypeVar("T")
@@ -102,8 +102,8 @@ class Backend(ABC):
         self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None
     ) -> Watch: ...
     @abstractmethod
-    def _read_mirror(self, prefix: Bytes) -> State:
-        """Read all keys under `prefix` linearizably, at one revision."""
+    def _read_mirror(self, prefix: bytes, consistency: Consistency) -> State:
+        """Read all keys under `prefix` at one revision."""
 
     # ------------------------------------------------------------------ leases, locks and machines
     @abstractmethod

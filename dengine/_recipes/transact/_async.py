@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack, suppress
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar, overload
 
 from dengine._model.arguments import as_bytes, check_range
 from dengine._model.interrupts import pass_interrupt
@@ -50,7 +50,11 @@ class AsyncTransaction(AsyncTransactionBase):
         self._reader = reader
         self._record = record
 
-    async def get(self, key: Bytes, default: Any = None) -> Any:
+    @overload
+    async def get(self, key: Bytes, default: None = None) -> bytes | None: ...
+    @overload
+    async def get(self, key: Bytes, default: T) -> bytes | T: ...
+    async def get(self, key: Bytes, default: object = None) -> object:
         """Return the key's value as bytes, or `default` if the key does not exist."""
         name = as_bytes(key)
         if not self._record.has_key(name):

@@ -6,7 +6,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar, overload
 
 from dengine._model.arguments import as_bytes, check_range
 from dengine._model.interrupts import pass_interrupt
@@ -53,7 +53,11 @@ class Transaction(TransactionBase):
         self._reader = reader
         self._record = record
 
-    def get(self, key: Bytes, default: Any = None) -> Any:
+    @overload
+    def get(self, key: Bytes, default: None = None) -> bytes | None: ...
+    @overload
+    def get(self, key: Bytes, default: T) -> bytes | T: ...
+    def get(self, key: Bytes, default: object = None) -> object:
         """Return the key's value as bytes, or `default` if the key does not exist."""
         name = as_bytes(key)
         if not self._record.has_key(name):

@@ -14,9 +14,9 @@ from dengine._model.outcomes import OUTCOMES, values_too_large
 from dengine._model.types import Bytes, Consistency, Entry, Item, Page
 from dengine._recipes.backend import QueuePosition, RangePart, WatchedKeys, Writes
 from dengine._recipes.deletions import delete_in_chunks
+from dengine._recipes.feeds import State
 from dengine._recipes.interfaces import MachineProxy, RangeIterator, Watch
 from dengine._recipes.locks import RETRY_DELAY_S
-from dengine._recipes.mirrors import State
 from dengine._recipes.takes import EVENT_WAIT_S, take
 from dengine._recipes.transact import Bounds, KeyValue, Read
 from dengine._recipes.transact._sync import Reader
@@ -172,8 +172,8 @@ class HttpBackend(BaseClient, Database):
         state = WatchState(*keys, since, previous, self._silence)
         return self._open_watch(state, lambda request: self._request(request, None), timeout)
 
-    def _read_mirror(self, prefix: Bytes) -> State:
-        selected = ranges.bounds(prefix, b"", b"", None, False, "linearizable")
+    def _read_mirror(self, prefix: bytes, consistency: Consistency) -> State:
+        selected = ranges.bounds(prefix, b"", b"", None, False, consistency)
         items, revision = self._read_all(ranges.items(selected), None)
         return State(dict(items), revision)
 

@@ -57,6 +57,7 @@ class WatchState:
         self._process = os.getpid()
         self.next_at = 0.0  # earliest time to reconnect
         self._backoff = 0.0
+        self._changes: int | None = None  # `Cluster.changes` at the first connection
         self._skipped = -1  # see `skip_to`
         self._events: deque[tuple[int, Event | None]] = deque()  # None: progress without changes
         self._partial: list[bytes] = []  # the start of an incomplete line
@@ -88,6 +89,15 @@ class WatchState:
 
     def begin(self, stream: ResponseStream) -> None:
         """Start reading from a new stream. Raises CompactedError."""
+        changes = stream.address.endpoint.cluster.changes
+        if self._changes not in (None, changes):  # its revisions mean nothing there
+            stream.close()
+            raise errors.CompactedError(
+                "the store was restored or replaced since this watch began; read the keys again "
+                "and watch from the revision of that read",
+                0,
+            )
+        self._changes = changes
         self.last_data = monotonic()
         self.stream = stream
         self._partial = []
