@@ -27,7 +27,7 @@ INCLUDED = re.compile(
                | tls_errors | unix)
     | cli/(__init__ | admin | arguments | attach | credentials | output | progress
            | clusters | endpoints | exporting | importing
-           | kv | lease | listing | member | snapshot | status | token | transfer | watch)
+           | kv | lease | listing | lock | member | snapshot | status | token | transfer | watch)
     )\.py)""",
     re.VERBOSE,
 )

@@ -6,6 +6,7 @@ import math
 import os
 import re
 from difflib import get_close_matches
+from itertools import islice
 from typing import Any
 
 import click
@@ -83,7 +84,6 @@ SYNONYMS = {
     "follow": "watch",
     "subscribe": "watch",
     "endpoint": "status",
-    "lock": "run",
     "elect": "run",
     "user": "token",
     "role": "token",
@@ -123,8 +123,8 @@ class TextCommand(click.Command):
     """A command whose arguments may start with a dash, such as -5, unless they match OPTION."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        takes_value = {
-            name: isinstance(p, click.Option) and not p.is_flag
+        values = {
+            name: p.nargs if isinstance(p, click.Option) and not p.is_flag else 0
             for p in self.get_params(ctx)
             for name in p.opts
         }
@@ -135,9 +135,7 @@ class TextCommand(click.Command):
             if word == "--":
                 texts += rest
             elif OPTION.fullmatch(word):
-                options.append(word)
-                if takes_value.get(word.lower()) and (value := next(rest, None)) is not None:
-                    options.append(value)
+                options += word, *islice(rest, values.get(word.lower(), 0))
             else:
                 texts.append(word)
         try:

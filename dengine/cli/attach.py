@@ -108,7 +108,9 @@ def with_directory(command: Callable[..., None], access: Access) -> Callable[...
             check_directory(directory, "endpoint")
             if (closed := load_if_closed(directory)) is not None:
                 return command(endpoint=closed, **arguments)
-        with attached(directory, "endpoint", may_create=access is Access.IMPORT) as store:
+        with attached(
+            directory, "endpoint", may_create=access in (Access.PUT, Access.IMPORT)
+        ) as store:
             if store._attachment.read_only and access is not Access.GET:
                 raise store._attachment.read_only_error()
             has_token = os.environ.get(TOKEN) or os.environ.get(TOKEN_FILE)

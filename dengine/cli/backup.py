@@ -158,9 +158,7 @@ def save(source: str, file: str, timeout: float, allow_stale: bool) -> None:
                 out.writelines(download(source, timeout, allow_stale))
         with open(new, "rb") as written:
             fsync(written.fileno())
-        with Bar("verify", os.path.getsize(new)) as bar:
-            info = Reader().snapshot(os.fsencode(new), bar)
-        contents = describe_contents(new, info["keys"])
+        summary = verified(new)
         publish(new, file)
         sync_directory(where)
     except FileExistsError:
@@ -177,7 +175,15 @@ def save(source: str, file: str, timeout: float, allow_stale: bool) -> None:
     finally:
         with suppress(FileNotFoundError):
             os.unlink(new)
-    click.echo(f"{file}: {contents}, revision {info['revision']}, {info['size']} bytes")
+    click.echo(f"{file}: {summary}")
+
+
+def verified(file: str) -> str:
+    """Read a whole backup, and say what it holds. Raise CorruptionError."""
+    with Bar("verify", os.path.getsize(file)) as bar:
+        info = Reader().snapshot(os.fsencode(file), bar)
+    contents = describe_contents(file, info["keys"])
+    return f"{contents}, revision {info['revision']}, {info['size']} bytes"
 
 
 def describe_contents(file: str, keys: int) -> str:

@@ -10,6 +10,7 @@ from dengine._fsck.findings import Finding, Severity
 from dengine._fsck.scan import lock_holder
 from dengine._fsck.verify import Verification
 from dengine.cli.directory import require_node, verify
+from dengine.errors import CorruptionError, Error
 
 COLORS = {
     Severity.FINE: "green",
@@ -20,20 +21,23 @@ COLORS = {
 
 
 @click.command()
-@click.argument("directory", metavar="DIR", type=click.Path())
+@click.argument("directory", metavar="DIR|FILE", type=click.Path())
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def check(directory: str, as_json: bool) -> None:
-    """Verify the integrity of a data directory.
+    """Verify the integrity of a data directory or a backup.
 
-    Reads every byte of DIR and modifies nothing.
+    Reads every byte of it and modifies nothing.
 
     \b
     Exit status:
-      0  the directory is intact
+      0  it is intact
       1  the node will truncate, repair or fetch the reported items at startup
-      2  corrupt: the node will not start (or invalid usage, with empty stdout)
-      3  the directory is unreadable or has a newer format
+      2  corrupt: the node will not start, or FILE cannot be restored
+         (or invalid usage, with empty stdout)
+      3  it is unreadable or has a newer format
     """
+    if os.path.isfile(directory):
+        click.get_current_context().exit(check_backup(directory, as_json))
     if not as_json:
         require_node(directory)
     running = lock_holder(directory)
@@ -58,6 +62,21 @@ def check(directory: str, as_json: bool) -> None:
             click.echo(line(finding))
         click.echo(last_line(found))
     click.get_current_context().exit(int(found.verdict))
+
+
+def check_backup(file: str, as_json: bool) -> int:
+    """Print one line about a backup, and return the exit status."""
+    from dengine.cli.backup import verified  # rarely needed
+
+    try:
+        verdict, means = Severity.FINE, f"{verified(file)}: intact"
+    except CorruptionError as error:
+        verdict, means = Severity.CORRUPT, f"damaged, or not a backup: {error}"
+    except (Error, OSError) as error:
+        verdict, means = Severity.UNREADABLE, str(error)
+    summary = {"type": "summary", "file": file, "verdict": verdict.name.lower(), "means": means}
+    click.echo(json.dumps(summary) if as_json else f"{file}: {means}")
+    return int(verdict)
 
 
 def describe_holder(running: int) -> str:

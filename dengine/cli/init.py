@@ -62,6 +62,7 @@ class Choices(NamedTuple):
     strategy: Strategy
     data: str
     proxy: tuple[str, ...]
+    proxy_port: int
     name: str
     port: int
     health_port: int
@@ -110,6 +111,13 @@ class Choices(NamedTuple):
     multiple=True,
     type=click.Choice([*PROXY_PORTS]),
     help="Also generate a configuration for this reverse proxy. May be repeated.",
+)
+@click.option(
+    "--proxy-port",
+    default=0,
+    metavar="PORT",
+    type=click.IntRange(0, 65535),
+    help="Port of the first proxy.  [default: 8080 for Nginx, 8090 for HAProxy]",
 )
 @click.option("--name", default=DEFAULT.name, show_default=True, help="Cluster name.")
 @click.option("--port", default=HTTP, show_default=True, help="HTTP port for client requests.")
@@ -235,6 +243,7 @@ def make_plan(directory: str, chosen: Choices) -> Plan:
         hosts=machines,
         targets=tuple(dict.fromkeys(chosen.target)) or ((SYSTEMD,) if machines else (LOCAL,)),
         proxies=tuple(dict.fromkeys(chosen.proxy)),
+        proxy_port=chosen.proxy_port,
         name=chosen.name,
         strategy=chosen.strategy,
         data=os.path.expanduser(chosen.data),

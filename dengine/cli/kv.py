@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import json
 import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NoReturn
 
 import click
 from click.core import ParameterSource
 
 from dengine import errors
 from dengine._model.arguments import CONSISTENCIES
+from dengine._model.json_fields import json_field
 from dengine._system import stdio
 from dengine._system.threads import start_thread
 from dengine.cli.arguments import SECONDS, TextCommand, bytes_of
@@ -57,6 +59,9 @@ consistency_option = click.option(
     type=click.Choice(CONSISTENCIES),
     help="Read consistency.  [default: the node's default policy]",
 )
+json_option = click.option(
+    "--json", "as_json", is_flag=True, help="Print one JSON object per line, with the revision."
+)
 if_match = click.option(
     "--if-match",
     type=int,
@@ -72,6 +77,12 @@ if_match = click.option(
 @click.option("--if-none-match", is_flag=True, help="Proceed only if the key does not exist.")
 @click.option("--ttl", type=SECONDS, metavar="SECONDS", help="Expire the key after this time.")
 @click.option("--lease", type=int, metavar="ID", help="Attach the key to this lease.")
+@click.option(
+    "--fence",
+    type=(str, click.IntRange(1)),
+    metavar="LOCK TOKEN",
+    help="Proceed only while this lock is held with this fencing token.",
+)
 @client_options(TOTAL_TIMEOUT, Access.PUT)
 def put(
     key: str,
@@ -80,12 +91,13 @@ def put(
     if_none_match: bool,
     ttl: float | None,
     lease: int | None,
+    fence: tuple[str, int] | None,
     endpoint: str | SharedStore,
     timeout: float,
 ) -> None:
     """Set KEY to VALUE and print the new revision.
 
-    If VALUE is -, it is read from standard input.
+    If VALUE is -, it is read from standard input. With --dir, a new store is created if need be.
     """
     if if_match and if_none_match:
         raise click.UsageError("--if-match and --if-none-match are mutually exclusive.")
@@ -93,7 +105,13 @@ def put(
     if_revision = 0 if if_none_match else if_match
     with open_writer(endpoint, timeout) as db:
         revision = db.put(
-            bytes_of(key), data, if_revision=if_revision, ttl=ttl, lease=lease, timeout=timeout
+            bytes_of(key),
+            data,
+            if_revision=if_revision,
+            ttl=ttl,
+            lease=lease,
+            fence=fence and (bytes_of(fence[0]), fence[1]),
+            timeout=timeout,
         )
     click.echo(revision)
 
@@ -101,18 +119,24 @@ def put(
 @click.command(cls=TextCommand)
 @click.argument("key")
 @consistency_option
+@json_option
 @client_options(TOTAL_TIMEOUT, Access.GET)
-def get(key: str, consistency: Consistency | None, endpoint: str | Store, timeout: float) -> None:
+def get(
+    key: str, as_json: bool, consistency: Consistency | None, endpoint: str | Store, timeout: float
+) -> None:
     """Print the value of KEY.
 
     The value is written as raw bytes. On a terminal, control characters and invalid UTF-8 are
     escaped, and a newline follows. Exits with status 1 if the key does not exist.
     """
     with open_reader(endpoint, timeout) as client:
-        value = client.get(bytes_of(key), consistency=consistency)
-        if value is None:
+        entry = client.entry(bytes_of(key), consistency=consistency)
+        if entry is None:
             _missing(client, key)
-    if value is not None and sys.stdout.isatty():
+    value = entry.value
+    if as_json:
+        value = json_line(bytes_of(key), value, entry.mod_revision)
+    elif sys.stdout.isatty():
         from dengine._system.logs import escaped  # lazy: a script does not need it
 
         lines = value.decode(errors="backslashreplace").split("\n")
@@ -150,6 +174,12 @@ def delete(key: str, if_match: int | None, prefix: bool, endpoint: str, timeout:
     with open_client(endpoint, timeout, write=True) as client:
         if not client.delete(bytes_of(key), if_revision=if_match):
             _missing(client, key)
+
+
+def json_line(key: bytes, value: bytes | None, revision: int) -> bytes:
+    """Return a line of --json. A deleted key has the value null."""
+    fields = json_field("key", key) | json_field("value", value) | {"revision": revision}
+    return f"{json.dumps(fields)}\n".encode()
 
 
 def open_reader(endpoint: str | Store, timeout: float) -> AbstractContextManager[Client | Store]:
@@ -206,7 +236,7 @@ def standard_input() -> bytes:
         raise click.UsageError(f"-: cannot read standard input: {error.strerror}") from None
 
 
-def _missing(client: Client | Store, key: str) -> None:
+def _missing(client: Client | Store, key: str) -> NoReturn:
     """Exit with status 1, suggesting a key that differs only in case or surrounding spaces."""
     hint = ""
     with suppress(errors.Error):

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Generator
 from contextlib import closing
-from typing import TYPE_CHECKING, TypedDict
+from typing import TYPE_CHECKING, Any, TypedDict
 
 import click
 
@@ -11,13 +12,16 @@ from dengine import errors
 from dengine._model.types import Consistency
 from dengine.cli.arguments import TextCommand, bytes_of, ignored_prefix_option
 from dengine.cli.attach import Access
-from dengine.cli.kv import client_options, consistency_option, open_reader
+from dengine.cli.kv import client_options, consistency_option, json_line, json_option, open_reader
 from dengine.cli.output import standard_output, without_advice
-from dengine.client._commands.ranges import bounds
+from dengine.client._commands.ranges import bounds, entries
 
 if TYPE_CHECKING:
     from dengine._recipes.interfaces import RangeIterator
+    from dengine.client import Client
     from dengine.store._unshared import Store
+
+    Rows = RangeIterator[Any] | Generator[Any, None, None]
 
     class Query(TypedDict):
         prefix: bytes
@@ -46,6 +50,7 @@ LITERALS = ("b'", 'b"')  # prefixes of a Python bytes literal
 @click.option("--keys", is_flag=True, help="Print only the keys.")
 @click.option("--count", is_flag=True, help="Print only the number of keys.")
 @consistency_option
+@json_option
 @client_options(
     "Time to wait for the first key, and for each further part of the response.", Access.SCAN
 )
@@ -57,6 +62,7 @@ def list(
     reverse: bool,
     keys: bool,
     count: bool,
+    as_json: bool,
     consistency: Consistency | None,
     endpoint: str | Store,
     timeout: float,
@@ -70,8 +76,8 @@ def list(
     Exits with status 3 if no node responds or the response is cut off. In that case stderr shows
     the last key received.
     """
-    if keys and count:
-        raise click.UsageError("--keys and --count are mutually exclusive.")
+    if keys + count + as_json > 1:
+        raise click.UsageError("--keys, --count and --json are mutually exclusive.")
     query: Query = {
         "prefix": bytes_of(prefix),
         "start": bytes_of(start),
@@ -88,15 +94,34 @@ def list(
     with open_reader(endpoint, timeout) as client:
         if count:
             number = client.count(**query)
+        elif as_json:
+            found: Rows = entries_of(client, query)
         else:  # a response stream stays readable after the client is closed
             found = client.keys(**query) if keys else client.items(**query)
     if count:
         click.echo(b"%d" % number, standard_output())
     else:
-        write(found, reverse)
+        write(found, reverse, json_line if as_json else line)
 
 
-def write(found: RangeIterator[bytes] | RangeIterator[tuple[bytes, bytes]], reverse: bool) -> None:
+def entries_of(db: Client | Store, query: Query) -> Rows:
+    """Return the key, value and revision of each item."""
+    from dengine.client import Client  # not before --dir has started its helper
+
+    if isinstance(db, Client):
+        return db._stream(entries(bounds(**query)), None)
+    from dengine._core.store.scan import Part  # the pure Python wheel lacks it
+
+    prefix, start, end, limit, reverse, _ = bounds(**query)
+    rows = db._pin().scan(prefix, start, end or None, limit=limit, reverse=reverse, part=Part.ROWS)
+    return (row[:3] for row in rows)
+
+
+def line(*fields: bytes) -> bytes:
+    return b"\t".join(map(escape, fields)) + b"\n"
+
+
+def write(found: Rows, reverse: bool, line_of: Callable[..., bytes]) -> None:
     """Print one line per item, holding only one chunk of the response in memory."""
     last: bytes | None = None
     with closing(found):
@@ -104,7 +129,7 @@ def write(found: RangeIterator[bytes] | RangeIterator[tuple[bytes, bytes]], reve
         try:
             for item in found:
                 fields = item if isinstance(item, tuple) else (item,)
-                output.write(b"\t".join(map(escape, fields)) + b"\n")
+                output.write(line_of(*fields))
                 last = fields[0]
         except errors.UnavailableError as error:
             raise truncated_error(error, last, reverse) from None

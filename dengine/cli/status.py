@@ -61,10 +61,10 @@ def status(
 ) -> None:
     """Show the status of each node.
 
-    Prints each node's role, term, commit index, lag and health, the size of its data and its memory
-    in use, any peers it cannot reach, and the progress of snapshot transfers. Lag is the number of
-    committed entries that the node has not applied yet. With --watch and --json, prints one line of
-    JSON per refresh. Exits with status 3 if no node responds.
+    Prints each node's role, term, commit index, lag and health, its release, the size of its data
+    and its memory in use, any peers it cannot reach, and the progress of snapshot transfers. Lag is
+    the number of committed entries that the node has not applied yet. With --watch and --json,
+    prints one line of JSON per refresh. Exits with status 3 if no node responds.
     """
     urls = [url.rstrip("/") for url in split_endpoints(health)]
     admin.refuse_password(health)
@@ -177,13 +177,19 @@ def table(nodes: list[Report], columns: tuple[str, ...]) -> Group:
 
 
 def size_table(nodes: list[Report]) -> Table:
-    """Return the keys, data and memory of the nodes that report them."""
-    grid = Table("node", "keys", "data", "memory", box=MINIMAL, show_edge=False, pad_edge=False)
+    """Return the release, keys, data and memory of the nodes that report them."""
+    grid = Table(
+        "node", "release", "keys", "data", "memory", box=MINIMAL, show_edge=False, pad_edge=False
+    )
     for node in nodes:
         if "keys" in node:
             data = size(node["data_bytes"])
             grid.add_row(
-                str(node["node"]), number(node["keys"]), data, describe_memory(node) or "-"
+                str(node["node"]),
+                node.get("version", "-"),
+                number(node["keys"]),
+                data,
+                describe_memory(node) or "-",
             )
     return grid
 

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import islice
 
 import click
 
 from dengine import errors
-from dengine._model.types import Change, Event
 from dengine._recipes.interfaces import Watch
 from dengine.cli.arguments import TextCommand, bytes_of, ignored_prefix_option
-from dengine.cli.kv import client_options
+from dengine.cli.kv import client_options, json_line, json_option
 from dengine.cli.listing import escape
 from dengine.cli.output import standard_output
 from dengine.client import Client
@@ -35,6 +35,7 @@ from dengine.client._commands.ranges import bounds
     metavar="N",
     help="Exit after N revisions, however many keys each one changed.",
 )
+@json_option
 @client_options("Time to wait for a node to respond. Does not limit the wait for changes.")
 def watch(
     prefix: str,
@@ -43,6 +44,7 @@ def watch(
     end: str,
     since: int | None,
     limit: int | None,
+    as_json: bool,
     endpoint: str,
     timeout: float,
 ) -> None:
@@ -71,24 +73,24 @@ def watch(
                 prefix=bytes_of(prefix), start=bytes_of(start), end=bytes_of(end), since=since
             )
         with found:
-            follow(found, limit)
+            follow(found, limit, json_line if as_json else line)
 
 
-def follow(found: Watch, limit: int | None) -> None:
+def follow(
+    found: Watch, limit: int | None, line_of: Callable[[bytes, bytes | None, int], bytes]
+) -> None:
     output = standard_output()
     try:
         for event in islice(found, limit):
-            output.write(lines(event))
+            output.writelines(
+                line_of(each.key, each.value, event.revision) for each in event.changes
+            )
             output.flush()
     except errors.UnavailableError as error:
         raise errors.UnavailableError(f"{error}; resume with --since {found.revision}") from None
 
 
-def lines(event: Event) -> bytes:
-    return b"".join(line(event.revision, change) for change in event.changes)
-
-
-def line(revision: int, change: Change) -> bytes:
-    if change.value is None:
-        return b"%d\tdelete\t%b\n" % (revision, escape(change.key))
-    return b"%d\tput\t%b\t%b\n" % (revision, escape(change.key), escape(change.value))
+def line(key: bytes, value: bytes | None, revision: int) -> bytes:
+    if value is None:
+        return b"%d\tdelete\t%b\n" % (revision, escape(key))
+    return b"%d\tput\t%b\t%b\n" % (revision, escape(key), escape(value))

@@ -72,6 +72,7 @@ class Plan:
     hosts: tuple[str, ...] = ()  # empty if all nodes run on this machine
     targets: tuple[str, ...] = (LOCAL,)
     proxies: tuple[str, ...] = ()
+    proxy_port: int = 0  # of the first proxy; 0 for its default
     name: str = "dengine"
     strategy: Strategy = "DiskFirst"
     data: str = ""  # empty for the target's default location
@@ -131,6 +132,7 @@ class Plan:
         first unused one at or above its default.
         """
         used = {port for node in self.nodes() for port in node.ports().values()}
+        used.add(self.proxy_port)
 
         def take(default: int) -> int:
             port = next(port for port in count(default) if port not in used)
@@ -139,7 +141,8 @@ class Plan:
 
         found = {}
         for kind in PROXY_PORTS:
-            client_port = take(PROXY_PORTS[kind])
+            is_chosen = self.proxy_port and (kind,) == self.proxies[:1]
+            client_port = self.proxy_port if is_chosen else take(PROXY_PORTS[kind])
             etcd_port = take(ETCD_PROXY_PORTS[kind])
             found[kind] = client_port, etcd_port if self.etcd_port else 0
         return found[proxy]
@@ -291,6 +294,11 @@ class Plan:
                         port,
                         f"it is also {other}; choose ports that are {self.count} apart or more",
                     )
+        if self.proxy_port and not self.proxies:
+            raise invalid("--proxy-port", self.proxy_port, "add --proxy nginx or --proxy haproxy")
+        for (_, port), owner in owners.items():
+            if port == self.proxy_port:
+                raise invalid("--proxy-port", port, f"it is also {owner}; choose another")
 
     def _check_ports_available(self) -> None:
         used = self._first_unavailable_port(0)

@@ -389,11 +389,10 @@ def test_files_that_cannot_be_checked(directory: Path, damage: Damage, message: 
 
 def test_paths_that_are_not_data_directories(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
-    for path in (tmp_path / "missing", tmp_path / "file"):
-        for command in (("check",), ("log", "dump")):
-            result = run(*command, path)
-            assert result.exit_code == 3
-            assert "could not be read" in result.output
+    for *command, name in ("check", "missing"), ("log", "dump", "missing"), ("log", "dump", "file"):
+        result = run(*command, tmp_path / name)
+        assert result.exit_code == 3
+        assert "could not be read" in result.output
     (tmp_path / "empty").mkdir()
     result = run("check", tmp_path / "empty")
     assert result.exit_code == 1

@@ -73,7 +73,7 @@ def test_keys_and_values_may_begin_with_a_dash(peer, text):
 
 def test_unknown_option_is_not_taken_for_a_value(peer):
     """The error explains how to pass a value that looks like an option."""
-    for word in ("--force", "-x"):
+    for word in ("--quickly", "-x"):
         refused = dengine("put", "k", word, "--endpoint", peer.url)
         assert refused.exit_code == 2
         assert "put -- before it" in refused.stderr

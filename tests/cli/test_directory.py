@@ -137,11 +137,14 @@ def test_watch_restarts_a_killed_helper(closed):
             assert watch.wait(60) == 0
 
 
-def test_directory_is_never_created(tmp_path):
+def test_only_put_and_import_create_a_store(tmp_path):
     for path, problem in (tmp_path / "typo", "no such directory"), (tmp_path, "not a data dir"):
-        done = dengine("put", "k", "v", "--dir", path)
+        done = dengine("delete", "k", "--dir", path)
         assert (done.exit_code, problem in done.stderr) == (1, True)
     assert not [*tmp_path.iterdir()]
+    dengine("put", "k", "v", "--dir", tmp_path / "new", status=0)
+    assert dengine("get", "k", "--dir", tmp_path / "new").stdout == "v"
+    assert "not a data dir" in dengine("put", "k", "v", "--dir", tmp_path, status=1).stderr
 
 
 def test_unshared_store_is_refused_with_advice(closed):

@@ -82,10 +82,10 @@ def test_sizes_that_a_node_does_not_report_are_left_out() -> None:
     node = {"url": "a", "health": "ready", "term": 1}
     sizes = {"data_bytes": 2 << 30, "memory_bytes": 2600 << 20, "memory_limit_bytes": 8 << 30}
     nodes = [
-        node | {"node": 1, "keys": 1800} | sizes,
+        node | {"node": 1, "keys": 1800, "version": "0.9.0"} | sizes,
         node | {"node": 2, "keys": 5, "data_bytes": 1 << 20},
     ]
     console = Console(width=80, record=True, file=io.StringIO())
     console.print(table([*nodes, node | {"node": 3}], COLUMNS))
     words = " ".join(console.export_text().split())
-    assert words.endswith("1 │ 1,800 │ 2 GiB │ 2.5 GiB of 8 GiB 2 │ 5 │ 1 MiB │ -")
+    assert words.endswith("1 │ 0.9.0 │ 1,800 │ 2 GiB │ 2.5 GiB of 8 GiB 2 │ - │ 5 │ 1 MiB │ -")

@@ -50,6 +50,7 @@ LINES = """
     export --endpoint
     import lines --endpoint
     lease list --endpoint
+    lock list --endpoint
     run --lead name --endpoint
     status --health
     snapshot --health
