@@ -28,11 +28,11 @@ def restore_sigint() -> None:
 class Example:
     """A running example. Its output goes to a file, so it never blocks on a pipe."""
 
-    def __init__(self, folder: Path, name: str, *arguments: object) -> None:
+    def __init__(self, folder: Path, name: str, *arguments: object, **variables: str) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         self.output = folder / f"{name}.out"
         environment = {k: v for k, v in os.environ.items() if not k.startswith("DENGINE_")}
-        environment["PYTHONPATH"] = str(ROOT)
+        environment |= {"PYTHONPATH": str(ROOT), **variables}
         with self.output.open("wb") as output:
             self.process = subprocess.Popen(
                 [sys.executable, str(ROOT / "examples" / name), *map(str, arguments)],
