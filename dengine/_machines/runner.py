@@ -20,6 +20,7 @@ import time
 import traceback
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from dengine._core.calls.machine_loop import (
@@ -87,17 +88,6 @@ class Save(NamedTuple):
     decimal_context: decimal.Context  # a later command may change it; kept in memory only
 
 
-class SaveResult(NamedTuple):
-    """The outcome of saving the state."""
-
-    resets: int  # `Runner.resets` when the save began
-    number: int  # the last command included in the state
-    state: bytes | None  # None if the save failed
-    decimal_context: decimal.Context
-    error: str
-    callback: Callable[[bytes], None] | None
-
-
 class ReplayError(RuntimeError):
     """A command raised during a rollback, although it had not when it first ran."""
 
@@ -136,7 +126,7 @@ class Runner(MachineSet):
         self.undo_due = 0.0  # monotonic time by which undoing is within UNDO_SHARE again
         self.saving = False  # a child process is saving the state
         self.child: fork.Child | None = None
-        self.finished_saves: list[SaveResult] = []  # appended to by another thread
+        self.finished_saves: list[Callable[[Runner], None]] = []  # another thread appends to it
         self.wake: Callable[[], object] = ignore  # schedules a `run`; thread-safe
         self.on_command: Callable[[bytes], None] | None = None  # called after each command
         self.on_checkpoint: Callable[[], None] | None = None  # see `checkpoint`
@@ -236,7 +226,7 @@ class Runner(MachineSet):
         before = self.settled
         self.read_verdicts(machine_log)
         while self.finished_saves:
-            self.finish_save(self.finished_saves.pop(0))
+            self.finished_saves.pop(0)(self)
         if self.stuck or self.missing:  # keep reading: a peer's state arrives in the log
             self.batch += machine_log.take(max(0, self.verdicts.read - machine_log.taken))
             return False
@@ -355,8 +345,7 @@ class Runner(MachineSet):
             self.checkpoint()
         if not (is_kept or skipped) and self.replay_s >= self.loads_per_save * self.load_s:
             self.replay_s = 0.0
-            if (state := self.try_dump()) is not None:
-                self.add_current_state(state)  # so that the next rollback has little to replay
+            self.save_now()  # so that the next rollback has little to replay
 
     def kind_of_refusal(self, key: bytes, command: bytes) -> Raised:
         """Before cluster version 3, the log recorded no outcomes, and no refusal was undone."""
@@ -574,7 +563,7 @@ class Runner(MachineSet):
             self.rewind(number)
 
     # -------------------------------------------------------------------------------------- saving
-    def save(self, callback: Callable[[bytes], None] | None = None) -> None:
+    def save(self, callback: Callable[[bytes], None] = ignore) -> None:
         """Save the current state, so that the commands leading to it can be dropped.
 
         A large state is saved by a child process. `callback` receives the state on success.
@@ -584,8 +573,17 @@ class Runner(MachineSet):
         resets = self.resets
         context = self.copy_decimal_context()
 
+        def finish(state: bytes | None, error: str, runner: Runner) -> None:
+            """Call this in the runner's thread, between commands. `self` would form a cycle."""
+            runner.saving = False
+            if state is None:
+                runner.report_save_error(error)
+            elif resets == runner.resets:
+                runner.add_save(Save(number, state, context))
+                callback(state)
+
         def on_exit(state: bytes | None, error: str) -> None:
-            self.finished_saves.append(SaveResult(resets, number, state, context, error, callback))
+            self.finished_saves.append(partial(finish, state, error))
             self.wake()
 
         if not self.quick:
@@ -603,22 +601,12 @@ class Runner(MachineSet):
         state = self.try_dump()
         self.quick = time.monotonic() - started < QUICK_S
         if state is not None:
-            self.finish_save(SaveResult(resets, number, state, context, "", callback))
+            finish(state, "", self)
 
-    def finish_save(self, result: SaveResult) -> None:
-        """Process a completed save. Call this in the runner's thread, between commands."""
-        self.saving = False
-        if result.state is None:
-            self.report_save_error(result.error)
-            return
-        if result.resets == self.resets:
-            self.add_save(Save(result.number, result.state, result.decimal_context))
-            if result.callback is not None:
-                result.callback(result.state)
-
-    def add_current_state(self, state: bytes) -> None:
-        """Record a result of `dump`, before another command runs."""
-        self.add_save(Save(self.number, state, self.copy_decimal_context()))
+    def save_now(self) -> None:
+        """Like `save`, but always in this process."""
+        if (state := self.try_dump()) is not None:
+            self.add_save(Save(self.number, state, self.copy_decimal_context()))
 
     def add_save(self, save: Save) -> None:
         assert self.machine_log is not None

@@ -91,8 +91,7 @@ class ThreadRunner:
         with self.lock:
             if not self.in_command:
                 self.run_until(0, store)
-                if (state := self.runner.try_dump()) is not None:
-                    self.runner.add_current_state(state)
+                self.runner.save_now()
 
     def run_until(self, number: int, store: LocalStore | None = None) -> None:
         """Run all pending commands, at least up to `number`.
