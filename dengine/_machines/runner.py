@@ -98,27 +98,19 @@ class Runner(MachineSet):
     def __init__(self, machines: Mapping[str, Machine]) -> None:
         super().__init__(machines)
         self.context.every_bytes = COMPARE_BYTES
-        self.compare_ms = COMPARE_MS
         self.machine_log: MachineLog | None = None
         self.batch: list[bytes] = []  # commands taken from the log
         self.position = 0  # of the next command in `batch`
-        self.failed: dict[int, Error | None] = {}  # commands that replays skip -> cached error
         self.verdicts = Verdicts(0)
         self.settled = 0  # this node's outcomes match the log's up to here
-        self.undecided: dict[int, Raised] = {}  # commands that raised here, without a verdict yet
-        self.errors: dict[int, str] = {}  # the exception of each undecided command
-        self.missing = 0  # the number of a command that the program lacks, or 0
-        self.missing_key = b""  # and its key
         self.outvoted = 0  # the checkpoint at which the state lost a comparison; see divergence.py
         self.is_vote_final = False  # no further report can change that
         self.copied = 0  # comparisons up to this command are of a state that it has replaced
         self.durable = -1  # the last command in the state with which the node has started
-        self.held: deque[tuple[int, Outcome]] = deque()  # with their command numbers
         self.changed: set[bytes] = set()  # keys whose code no longer repeats a logged refusal
         self.unreplayable = 0  # the last command that caused a ReplayError
         self.resets = 0  # number of restarts from the saved state
         self.base: Save | None = None  # the log's saved state
-        self.saves: list[Save] = []  # the oldest and newest states that have not replaced it yet
         self.saved_bytes = SAVED_BYTES
         self.loads_per_save = LOADS_PER_SAVE
         self.replay_s = 0.0  # time that rollbacks have spent on replays since the last save
@@ -128,8 +120,19 @@ class Runner(MachineSet):
         self.child: fork.Child | None = None
         self.finished_saves: list[Callable[[Runner], None]] = []  # another thread appends to it
         self.wake: Callable[[], object] = ignore  # schedules a `run`; thread-safe
-        self.on_command: Callable[[bytes], None] | None = None  # called after each command
         self.on_checkpoint: Callable[[], None] | None = None  # see `checkpoint`
+        self.forget_commands()
+
+    def forget_commands(self) -> None:
+        """Reset what the commands after the saved state have left."""
+        self.failed: dict[int, Error | None] = {}  # commands that replays skip -> cached error
+        self.undecided: dict[int, Raised] = {}  # commands that raised here, without a verdict yet
+        self.errors: dict[int, str] = {}  # the exception of each undecided command
+        self.missing = 0  # the number of a command that the program lacks, or 0
+        self.missing_key = b""  # and its key
+        self.held: deque[tuple[int, Outcome]] = deque()  # with their command numbers
+        self.saves: list[Save] = []  # the oldest and newest states that have not replaced `base`
+        self.on_command: Callable[[bytes], None] | None = None  # called after each command
 
     def skim(self, machine_log: MachineLog) -> None:
         """Read the log at the start, and drop the commands that a state of this node replaces.
@@ -161,17 +164,10 @@ class Runner(MachineSet):
             )
         self.restore(self.base)
         self.context.number = self.settled = machine_log.state_number
-        self.failed = {}
-        self.undecided = {}
-        self.errors = {}
-        self.held = deque()
-        self.saves = []
-        self.missing = 0
-        self.missing_key = b""
+        self.forget_commands()
         for results in self.cache.awaited.copy().values():
             results.clear()  # the log may record other outcomes
         self.resets += 1
-        self.on_command = None
         self.machine_log = machine_log
 
     def restore(self, save: Save) -> None:
@@ -209,11 +205,6 @@ class Runner(MachineSet):
     def needed(self) -> int:
         """The command that the runner can only get past with another node's state, or 0."""
         return self.stuck or self.outvoted
-
-    @property
-    def last_run(self) -> int:
-        """The last command that has an outcome on this node, which a missing one has not."""
-        return self.number - 1 if self.missing else self.number
 
     @deterministic
     def run(self, machine_log: MachineLog, until: float, awaited: Container[int]) -> bool:
@@ -373,7 +364,7 @@ class Runner(MachineSet):
     def reset_checkpoint(self) -> None:
         """Start counting bytes and time toward the next checkpoint."""
         self.context.unchecked_bytes = 0
-        self.context.next_ms = self.context.at_ms + self.compare_ms
+        self.context.next_ms = self.context.at_ms + COMPARE_MS
 
     # ------------------------------------------------------------------------------------ verdicts
     def read_verdicts(self, machine_log: MachineLog) -> None:
@@ -410,14 +401,15 @@ class Runner(MachineSet):
 
         It ends before a command that failed, unless `may_fail` accepts that command's number.
         """
-        last = min(self.last_run, self.settled + MAX_OUTCOMES)
+        last_run = self.number - 1 if self.missing else self.number  # a missing one has no outcome
+        last = min(last_run, self.settled + MAX_OUTCOMES)
         for number, raised in self.undecided.items():
             if raised is Raised.FAILED and not may_fail(number):
                 last = min(last, number - 1)
                 break
-        return (
-            outcomes_record(self.settled + 1, last, self.undecided) if last > self.settled else None
-        )
+        if last <= self.settled:
+            return None
+        return outcomes_record(self.settled + 1, last, self.undecided)
 
     def mismatch(self) -> str:
         """Describe why the runner needs another node's state."""
