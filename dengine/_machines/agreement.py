@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import time
 from collections.abc import Callable
 
 from dengine._core.calls.machines import build_command
 from dengine._machines.base import ENCODER
 from dengine._machines.runner import Runner
+from dengine._machines.state import log
 from dengine._machines.verdicts import REQUEST
 from dengine.errors import Error, NoSpaceError
 
@@ -23,8 +23,6 @@ STUCK_S = 5.0  # after this long, callers stop waiting for a final outcome
 COPY_BYTES_PER_S = 64 << 10  # sets the pause between two copies of another node's state,
 MIN_COPY_S = 1.0  # within these bounds
 MAX_COPY_S = 60.0
-
-log = logging.getLogger("dengine.machines")
 
 
 class Agreement:

@@ -33,8 +33,8 @@ from dengine._machines.agreement import POLL_S, STUCK_S, Agreement
 from dengine._machines.base import Machine, Method
 from dengine._machines.command_results import outcome_unknown, run_query
 from dengine._machines.divergence import DivergenceDetector, run_in_child
-from dengine._machines.runner import Runner, log
-from dengine._machines.state import decimal_settings
+from dengine._machines.runner import Runner
+from dengine._machines.state import decimal_settings, log
 from dengine._machines.verdicts import OUTCOMES
 from dengine._machines.versions import key_of
 from dengine._model.outcomes import failure
@@ -136,7 +136,7 @@ class AsyncRunner:
         self.detector = DivergenceDetector(
             self.runner,
             agreement.report,
-            partial(run_in_child, self.loop),
+            run_in_child,
             is_idle=lambda: len(members(driver)) < 2 or not agreement.caught_up,
         )
         attach_runner(driver, self.on_commands)

@@ -14,23 +14,18 @@ Nodes that run different programs are not compared, since an added attribute is 
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-import logging
 import math
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from dengine._digest import blake2b
 from dengine._machines.base import DECODER
-from dengine._machines.state import SAMPLES, STATE, label
+from dengine._machines.runner import Runner
+from dengine._machines.state import SAMPLES, STATE, label, log
 from dengine._machines.versions import Announcement, is_same_program
 from dengine._system import fork
-
-if TYPE_CHECKING:
-    from dengine._machines.runner import Runner
 
 SAMPLES_PER_ROUND = 32  # hashes exchanged in each round of the search
 HASH_BYTES = 8
@@ -40,8 +35,6 @@ OR_DEPLOYMENT = (
     "a deployment can also cause this, if it changed another module, changed a command without a "
     "new version, or left an attribute or field on only some nodes"
 )
-
-log = logging.getLogger("dengine.machines")
 
 
 @dataclass
@@ -76,9 +69,9 @@ class Round(NamedTuple):
 class DivergenceDetector:
     """Compares this node's state with those of its peers.
 
-    `send` appends an internal command to the log. `in_child(work, done)` runs `work` in a child
-    process and passes the result to `done`. `is_idle` returns whether there is nothing to compare
-    with, since the node is the only member or is still catching up.
+    `send` appends an internal command to the log, from any thread. `in_child(work, done)` runs
+    `work` in a child process and passes the result to `done`. `is_idle` returns whether there is
+    nothing to compare with, since the node is the only member or is still catching up.
     """
 
     def __init__(
@@ -245,22 +238,19 @@ def report_unknown_cause(number: int) -> None:
     )
 
 
-def run_in_child(
-    loop: asyncio.AbstractEventLoop, work: Callable[[], bytes], done: Callable[[bytes], object]
-) -> None:
-    """Run `work` in a forked process, then call `done` with its result in `loop`."""
+def run_in_child(work: Callable[[], bytes], done: Callable[[bytes], object]) -> None:
+    """Run `work` in a forked process, then call `done` with its result in another thread."""
 
     def on_exit(result: bytes | None, error: str) -> None:
         if result is None:
             log.error("cannot compare the states of two nodes: %s", error)
-            return
-        with contextlib.suppress(RuntimeError):
-            loop.call_soon_threadsafe(done, result)
+        else:
+            done(result)
 
     try:
         fork.fork(work, on_exit)
     except OSError as error:
-        log.error("cannot compare the states of two nodes: %s", error)
+        on_exit(None, str(error))
 
 
 def digest(state: bytes) -> bytes:

@@ -13,7 +13,6 @@ commands but never a heartbeat.
 from __future__ import annotations
 
 import decimal
-import logging
 import math
 import threading
 import time
@@ -46,6 +45,7 @@ from dengine._machines.state import (
     deterministic,
     ignore,
     label,
+    log,
     machine_of,
     stored_label,
 )
@@ -76,7 +76,6 @@ LOADS_PER_SAVE = 5  # about what saving a state costs
 UNDO_SHARE = 0.1  # of its time, which a node may spend on undoing refusals without a warning
 MAX_UNTIL_S = 1e9  # the compiled loop takes a deadline in nanoseconds, and no infinity
 
-log = logging.getLogger("dengine.machines")
 T = TypeVar("T")
 
 

@@ -18,7 +18,8 @@ from dengine._core.calls.machines import (
 from dengine._core.node.status import report
 from dengine._machines.base import Machine
 from dengine._machines.command_results import Outcome, outcome_unknown, run_query
-from dengine._machines.runner import Runner, log
+from dengine._machines.runner import Runner
+from dengine._machines.state import log
 from dengine._machines.versions import key_of
 from dengine._model.arguments import check_consistency
 from dengine._model.interrupts import pass_interrupt

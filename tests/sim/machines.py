@@ -15,7 +15,8 @@ import msgspec
 
 import dengine
 from dengine._core.calls.machines import attach_runner, build_command, get_machine_log
-from dengine._machines.runner import Runner, log
+from dengine._machines.runner import Runner
+from dengine._machines.state import log
 from dengine._machines.versions import key_of
 from tests.sim.checks import Violation
 from tests.sim.history import OK, UNKNOWN, Replay
