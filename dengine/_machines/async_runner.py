@@ -198,12 +198,12 @@ class AsyncRunner:
             except FormatError as error:
                 self.stop(error)
                 return
-            except Error as error:
-                if not isinstance(error, (UnavailableError, NoSpaceError)):
-                    if not isinstance(error, (ClosedError, FatalError)):
-                        log.error("this node cannot announce its state machines: %s", error)
-                    return
+            except (UnavailableError, NoSpaceError):
                 await asyncio.sleep(ANNOUNCE_RETRY_S)
+            except Error as error:
+                if not isinstance(error, (ClosedError, FatalError)):
+                    log.error("this node cannot announce its state machines: %s", error)
+                return
 
     def stop(self, error: Exception) -> None:
         if self.error is None and not self.ended:
@@ -244,11 +244,8 @@ class AsyncRunner:
             return
         end = time.monotonic() + STUCK_S
         while get_machine_log(self.driver).state_number < number:
-            if (
-                self.ended
-                or self.runner.save_error
-                or (not self.runner.saving and time.monotonic() >= end)
-            ):
+            is_overdue = not self.runner.saving and time.monotonic() >= end
+            if self.ended or self.runner.save_error or is_overdue:
                 break
             await asyncio.sleep(POLL_S)
 

@@ -9,6 +9,7 @@ import sys
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 from tokenize import TokenError
 
 from dengine._digest import blake2b
@@ -23,13 +24,8 @@ def read_module(kind: type) -> bytes:
     read = getattr(getattr(module, "__loader__", None), "get_data", None)  # also from an archive
     if isinstance(path, str) and path.endswith(".py"):  # compiled files vary with the platform
         with suppress(OSError):
-            return (read or read_file)(path)
+            return read(path) if read else Path(path).read_bytes()
     return b""
-
-
-def read_file(path: str) -> bytes:
-    with open(path, "rb") as file:
-        return file.read()
 
 
 def module_hash(kind: type) -> str:

@@ -58,9 +58,6 @@ class ThreadRunner:
         self.run_until(0, store)
         self.awaited = range(self.runner.number + 1, sys.maxsize)
 
-    def close(self) -> None:
-        self.runner.close()
-
     def log_state(self, store: LocalStore) -> None:
         """Call this before closing, so that the next program need not run any earlier command."""
         is_needed = self.runner.has_new_commands(get_machine_log(self.driver))
@@ -94,25 +91,23 @@ class ThreadRunner:
                 self.run_until(0, store)
                 self.runner.save_now()
 
-    def run_until(self, number: int, store: LocalStore | None = None) -> None:
-        """Run all pending commands, at least up to `number`.
+    def run_until(self, number: int, store: LocalStore) -> None:
+        """Run all pending commands, and record the outcomes up to `number`, or all if it is 0.
 
-        With a `store`, also record the outcomes up to `number`, or all if it is 0. Raise
-        OutcomeUnknownError if the store was closed in the meantime.
+        Raise OutcomeUnknownError if the store was closed in the meantime.
         """
         runner = self.runner
         with self.lock:
             if number in self.results:  # another thread has done the work
                 return
-            if store is not None:
-                try:
-                    store.check()
-                except Error:
-                    if number == 0:
-                        raise
-                    raise outcome_unknown("had not run when the store was closed") from None
+            try:
+                store.check()
+            except Error:
+                if number == 0:
+                    raise
+                raise outcome_unknown("had not run when the store was closed") from None
             self.run(number)
-            while store is not None and runner.settled < (number or runner.number):
+            while runner.settled < (number or runner.number):
                 if runner.stuck:
                     stop_node(self.driver, error := runner.replay_error())
                     raise error

@@ -70,7 +70,7 @@ class Ballot:
     """The votes on one failure. It is final once all nodes in one of `quorums` have voted."""
 
     voters: set[int] = field(default_factory=set)
-    quorums: list[set[int]] = field(default_factory=list)
+    quorums: set[frozenset[int]] = field(default_factory=set)
 
 
 class Verdicts:
@@ -102,9 +102,9 @@ class Verdicts:
         elif key == VOTE:
             node, refused, failed, needed = DECODER.decode(data)
             for number in refused:
-                self.count(node, number, Raised.REFUSED, needed={*needed})
+                self.count(node, number, Raised.REFUSED, frozenset(needed))
             for number in failed:
-                self.count(node, number, Raised.FAILED, needed={*needed})
+                self.count(node, number, Raised.FAILED, frozenset(needed))
         elif key == REQUEST:
             node, number = DECODER.decode(data)
             self.requests[node] = number
@@ -118,11 +118,10 @@ class Verdicts:
             self.failed[number] = Failure(raised, self.read)
             self.new.append(number)
 
-    def count(self, node: int, number: int, raised: Raised, needed: set[int]) -> None:
+    def count(self, node: int, number: int, raised: Raised, needed: frozenset[int]) -> None:
         ballot = self.ballots.setdefault(number, Ballot())
         ballot.voters.add(node)
-        if needed not in ballot.quorums:
-            ballot.quorums.append(needed)
+        ballot.quorums.add(needed)
         if any(quorum <= ballot.voters for quorum in ballot.quorums):
             self.fail(number, raised)
             del self.ballots[number]

@@ -100,7 +100,7 @@ class Store(LocalStore, BaseStore):
                 runner.begin(self)
         except BaseException:
             if runner is not None:
-                runner.close()
+                runner.runner.close()
             control.close(driver)
             raise
         finally:
@@ -224,7 +224,7 @@ class Store(LocalStore, BaseStore):
         if self._ticker is not None:
             self._ticker.end()
         if self._runner is not None:
-            self._runner.close()
+            self._runner.runner.close()
         self._directory.missing_files.check_at_close(self._driver)
         control.close(self._driver)
         self._directory.downtime.update(self._driver)
