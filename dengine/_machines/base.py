@@ -51,6 +51,7 @@ from dengine._values import losses, models, offsets
 from dengine._values.decoders import decodable, decode_model, decoder_of, with_defaults
 from dengine._values.differences import Part, are_same
 from dengine._values.records import (
+    SCALARS,
     by_field,
     encode_model,
     field_names,
@@ -72,13 +73,6 @@ ENCODER = msgspec.msgpack.Encoder(enc_hook=encode_model)
 DECODER = msgspec.msgpack.Decoder()
 KINDS = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 RESERVED = ("timeout", "consistency")  # reserved: every call accepts these
-ATOMS = frozenset((int, str, bytes, float, bool, type(None)))
-RecordType = (  # what `msgspec.inspect` describes with `fields`
-    msgspec.inspect.DataclassType
-    | msgspec.inspect.NamedTupleType
-    | msgspec.inspect.StructType
-    | msgspec.inspect.TypedDictType
-)
 SHALLOW = 50  # levels of an argument that can always be saved, and of the state around a deeper one
 NO_CONTAINERS = bytes([*range(0x80), *range(0xA0, 0xDC), *range(0xE0, 0x100)])  # in MessagePack
 MASK = b"*" * 10  # what pydantic writes for a secret
@@ -95,6 +89,7 @@ class Attachment:
 
 
 attachments: dict[int, Attachment] = {}  # keyed by id(), as machines need not be hashable
+UNATTACHED = Attachment(b"", frozenset())  # stands in before the first use, as in a unit test
 
 
 def attachment(machine: Machine) -> Attachment:
@@ -103,11 +98,6 @@ def attachment(machine: Machine) -> Attachment:
         attachments[id(machine)] = Attachment(machine.save(), frozenset(vars(machine)))
         weakref.finalize(machine, attachments.pop, id(machine)).atexit = False
     return attachments[id(machine)]
-
-
-def context_of(machine: Machine) -> CommandContext | None:
-    found = attachments.get(id(machine))
-    return None if found is None else found.context
 
 
 class Machine:
@@ -136,7 +126,7 @@ class Machine:
         nodes, and never decreases. In a query, it is the current time, or that of the last command
         if that is later. Outside a node, as in a unit test, it is the current time.
         """
-        context = context_of(self)
+        context = attachments.get(id(self), UNATTACHED).context
         if context is None:  # not attached to a node
             return datetime.now(UTC)
         at_ms = context.at_ms if context.running else max(context.at_ms, time.time_ns() // 10**6)
@@ -145,7 +135,7 @@ class Machine:
     @property
     def random(self) -> Random:
         """A random number generator that yields the same sequence on all nodes."""
-        context = context_of(self)
+        context = attachments.get(id(self), UNATTACHED).context
         if context is None:
             return Random()
         if context.rng is None:  # first use in this command
@@ -158,15 +148,14 @@ class Machine:
         The default handles attributes that are plain data. For anything else, override both `save`
         and `load`. Equal states must produce equal bytes, so sort unordered collections like sets.
         """
-        known = attachments.get(id(self))
-        return serialization.dumps(vars(self), known.names if known else frozenset())
+        return serialization.dumps(vars(self), attachments.get(id(self), UNATTACHED).names)
 
     def load(self, data: bytes) -> None:
         """Replace the state with `data`, as returned by `save`.
 
         By default, attributes that the class has gained since then get their initial values.
         """
-        initial = attachment(self).initial if id(self) in attachments else b""
+        initial = attachments.get(id(self), UNATTACHED).initial
         vars(self).clear()
         vars(self).update(serialization.loads(data, initial, type(self).__module__))
 
@@ -269,7 +258,7 @@ class Method:
         self.returns = declared
         self.decode_result: Decode | None = None  # None if results stay plain data
         self.reinitializes = False  # decoding a result runs initializers, which may alter it
-        if not any(declared is kind for kind in (Any, *ATOMS)):
+        if not any(declared is kind for kind in (Any, *SCALARS)):
             with suppress(TypeError):  # msgspec does not support the annotation
                 kind = decodable(declared)
                 self.decode_result = decoder_of(msgspec.msgpack, kind)
@@ -283,11 +272,10 @@ class Method:
     def prepare_arguments(self, declared: tuple[object, ...]) -> None:
         kinds = tuple(map(decodable, declared))
         self.kinds = tuple.__class_getitem__(kinds)
-        self.exact = kinds if {*kinds} <= ATOMS else None  # these types need no trial decoding
-        records = [*records_in(msgspec.inspect.type_info(self.kinds), set())]
+        self.exact = kinds if {*kinds} <= SCALARS else None  # these types need no trial decoding
         types = types_in(tuple.__class_getitem__(declared))
         self.models = [*filter(is_model, types)]
-        self.fields = {field.encode_name for each in records for field in each.fields}
+        self.fields = {*field_keys(msgspec.inspect.type_info(self.kinds), set())}
         self.fields |= {name for each in self.models for name in each.model_fields}
         positions = map(str, range(len(declared)))
         self.shape = sorted({*positions, *self.fields, *shapes.class_fields(types)})  # announced
@@ -303,7 +291,7 @@ class Method:
         self.decode_logged = decoder_of(msgspec.msgpack, logged, models.decode_logged_model)
         if self.models:
             self.decode_logged = partial(models.decode_with_unset, self.decode_logged)
-        has_mutable_default = not {*map(type, self.defaults.values())} <= ATOMS
+        has_mutable_default = not {*map(type, self.defaults.values())} <= SCALARS
         self.decode = self.decode_unshared if has_mutable_default else self.decode_logged
 
     def with_defaults(self, kinds: tuple[object, ...]) -> type:
@@ -608,9 +596,7 @@ def methods(machine: Machine, name: str) -> dict[str, Method]:
             "bytes and load(data), or neither if the whole state is plain data in "
             "ordinary attributes"
         )
-    if not missing:
-        return methods_of(kind)
-    for each in dir(kind):
+    for each in dir(kind) if missing else ():
         if (
             isinstance(getattr(kind, each), (dict, list, set))
             and each not in vars(machine)
@@ -623,14 +609,14 @@ def methods(machine: Machine, name: str) -> dict[str, Method]:
     return methods_of(kind)
 
 
-def records_in(kind: object, seen: set[int]) -> Iterator[RecordType]:
-    """Yield the dataclasses, structs and other types with fields in a `msgspec.inspect` type."""
+def field_keys(kind: object, seen: set[int]) -> Iterator[str]:
+    """Yield the encoded names of the fields at any depth of a `msgspec.inspect` type."""
     if isinstance(kind, (tuple, msgspec.Struct)) and id(kind) not in seen:
         seen.add(id(kind))
-        if isinstance(kind, RecordType):
-            yield kind
+        if isinstance(kind, msgspec.inspect.Field):
+            yield kind.encode_name
         for part in kind if isinstance(kind, tuple) else msgspec.structs.astuple(kind):
-            yield from records_in(part, seen)
+            yield from field_keys(part, seen)
 
 
 def check_depth(data: bytes, decoded: Sequence[object]) -> None:
@@ -687,7 +673,7 @@ def restore_fields(record: object, names: Sequence[str], data: object) -> None:
             continue
         hint = field_types(kind).get(name, T)
         is_generic = isinstance(hint, TypeVar) or bool(getattr(hint, "__parameters__", None))
-        if has_initializer(kind) and (not is_generic or type(part) in ATOMS):
+        if has_initializer(kind) and (not is_generic or type(part) in SCALARS):
             with suppress(TypeError, ValueError, AttributeError):
                 original = msgspec.convert(part, hint, str_keys=True, dec_hook=decode_model)
                 if isinstance(record, msgspec.Struct):
@@ -703,7 +689,7 @@ def is_altered(value: object, data: object) -> bool:
         return any(map(changes_when_decoded, value))
     if type(value) is type(data) is list:
         return len(value) != len(data)
-    return type(value) is type(data) and type(data) in ATOMS and repr(value) != repr(data)
+    return type(value) is type(data) and type(data) in SCALARS and repr(value) != repr(data)
 
 
 def changes_when_decoded(key: object) -> bool:
@@ -715,7 +701,7 @@ def changes_when_decoded(key: object) -> bool:
 
 def plain(value: object, checked: bool = False) -> object:
     """Copy a result so that it shares nothing with the state. Raise as `Method.result` does."""
-    if type(value) in ATOMS:
+    if type(value) in SCALARS:
         return value
     copy = DECODER.decode(data := ENCODER.encode(value))
     if checked and MASK in data:
