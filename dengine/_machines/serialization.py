@@ -606,7 +606,10 @@ def canonical(value: object) -> bytes:
 
 
 def digest_of(attributes: dict[str, object], with_cycles: bool) -> bytes:
-    """Hash the attributes. Raise CycleError, or TypeError if one is not plain data."""
+    """Hash the attributes. Raise TypeError if one is not plain data.
+
+    Unless `with_cycles`, return b"" if the data refers to itself, or is nested very deeply.
+    """
     out = io.BytesIO()
     numbered = Numbered(out)
     for name, value in sorted(attributes.items()):
@@ -617,13 +620,9 @@ def digest_of(attributes: dict[str, object], with_cycles: bool) -> bytes:
                 out.write(canonical((name, value)))
         except SAVE_ERRORS as error:
             if isinstance(error, (ValueError, RecursionError)) and not with_cycles:
-                raise CycleError from None
+                return b""
             raise TypeError(f"the attribute {name} cannot be saved: {error}") from None
     return blake2b(out.getvalue(), DIGEST)
-
-
-class CycleError(Exception):
-    """The data refers to itself, or is nested very deeply."""
 
 
 def dump_linked(attributes: Values, out: io.BytesIO, unused: dict[type, Values] | None) -> None:
@@ -646,11 +645,11 @@ def dumps(
     The `initial` names that have been deleted follow in a second pickle, which 0.3 ignores.
     """
     out = io.BytesIO()
-    with suppress(CycleError):
-        out.write(digest_of(attributes, with_cycles=False))
+    if digest := digest_of(attributes, with_cycles=False):
+        out.write(digest)
         (pickler := ByName(out, PROTOCOL)).unused = unused
         pickler.dump(attributes)
-    if not out.tell():
+    else:
         dump_linked(attributes, out, unused)
     if deleted := {*initial} - attributes.keys():
         out.write(DELETED + pickle.dumps(sorted(deleted), PROTOCOL))
