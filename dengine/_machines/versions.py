@@ -105,19 +105,13 @@ class Versions:
         """
         others = [self.known.get(each) for each in members if each != node]
         announced = [peer for peer in others if peer is not None]
-        renamed = {
-            f"{machine}.{method.name}"
-            for machine, found in self.methods.items()
-            for method in found.values()
-            if method.formerly
-        }
         agreed: dict[str, int] = {}
         unknown: dict[bytes, set[str]] = {}
         for machine, name, method in self.commands():
             command = f"{machine}.{name}"
             common = {method.version, *method.older}
             if None in others:
-                common = set() if command in renamed else {min(common)}
+                common = set() if method.formerly and name == method.name else {min(common)}
             common = common.intersection(*(peer.get(command, ()) for peer in announced))
             agreed[command] = max(common, default=0)
             for each in (method, *method.older.values()):
