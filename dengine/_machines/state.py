@@ -295,7 +295,8 @@ class MachineSet:
         """Like `dump`, but log a failure and return None."""
         try:
             return self.dump()
-        except (Exception, SystemExit):  # raised by the application's `save`
+        except (Exception, SystemExit) as error:  # raised by the application's `save`
+            pass_interrupt(error)
             self.report_save_error(traceback.format_exc())
             return None
 

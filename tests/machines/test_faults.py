@@ -6,6 +6,7 @@ import asyncio
 import logging
 import math
 import signal
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -344,3 +345,16 @@ def test_members_agree_on_the_newest_common_command_version() -> None:
     assert agreed() == (2, 0, 1)
     runner.record(3, versions)
     assert agreed() == (3, 1, 1)
+
+
+def test_exit_of_a_signal_handler_is_not_taken_for_a_failed_save(tmp_path, monkeypatch):
+    previous = signal.signal(signal.SIGUSR1, lambda *_: sys.exit(3))
+    try:
+        with dengine.open(tmp_path, machines={"ledger": Ledger()}) as store:
+            store.machine("ledger").pay_in("ann", 1)
+            with monkeypatch.context() as patch:
+                patch.setattr(Runner, "dump", lambda _: signal.raise_signal(signal.SIGUSR1))
+                with pytest.raises(SystemExit):
+                    store.snapshot()
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
