@@ -20,7 +20,9 @@ if TYPE_CHECKING:
     from dengine._core.node.driver import Driver
     from dengine.config._schema import Access
 
+Change = tuple[bytes | None, bytes | None]  # a key, if it is known, and its new value
 log = logging.getLogger("dengine.audit")
+log.setLevel(log.level or logging.INFO)  # whatever the level of the other loggers
 request: ContextVar[Any] = ContextVar("request")  # that this task is serving; it has an `origin`
 
 
@@ -57,16 +59,16 @@ class Audit:
             self.write([line])
 
     def record_write(
-        self, who: str, peer: str, revision: int, changes: list[tuple[bytes | None, bytes | None]]
+        self, who: str, peer: str, revision: int, changes: list[Change], is_retry: bool
     ) -> None:
         """This blocks the node, as its responses cannot wait for a thread."""
         lines = []
         for key, value in changes:
             fields = json_field("key", key) | {"revision": revision}
-            if self.has_values and value is not None:
+            if self.has_values and value is not None and not is_retry:
                 fields |= json_field("value", value)
             method = "write" if key is None else "delete" if value is None else "put"
-            lines.append(self.line(who, peer, method=method, **fields))
+            lines.append(self.line(who, peer, method="retry" if is_retry else method, **fields))
         self.write(lines)
 
     def line(self, who: str, peer: str, **fields: object) -> str:
@@ -76,8 +78,8 @@ class Audit:
     def write(self, lines: list[str]) -> None:
         """Append lines. The file is reopened each time, so it can be rotated at any moment."""
         if not self.file:
-            for line in lines:
-                log.info("%s", line)
+            for line in lines:  # without a handler, only warnings are printed
+                log.log(logging.INFO if log.hasHandlers() else logging.WARNING, "%s", line)
             return
         try:
             with open(

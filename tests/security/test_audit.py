@@ -3,6 +3,7 @@
 import asyncio
 import json
 import random
+import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -13,7 +14,7 @@ from tests.etcd.clients.gateways import Gateways
 from tests.etcd.grpc_client import Channel, needs_grpc
 from tests.etcd.harness import b64
 from tests.security.harness import create_token
-from tests.support.cluster import request
+from tests.support.cluster import Cluster, request
 
 ODD = 'flags/"\n\x1b[2J{"who": "root"}'
 
@@ -116,3 +117,20 @@ def test_engine_leaves_out_values_and_writes_that_change_nothing(tmp_path):
         **{"at": 0, "node": 1, "who": None, "from": "this process"},
         **{"method": "put", "key": "flags/a", "revision": 2},
     }
+
+
+def test_retry_is_not_blamed_for_another_write_and_the_log_level_hides_nothing(
+    tmp_path, monkeypatch
+):
+    def send(method, path, body, key):
+        assert request(node.http, method, path, body, {"Idempotency-Key": key}).status == 200
+
+    monkeypatch.setenv("DENGINE_LOG", "error")
+    txn = {"compare": [{"key": "flags/a", "exists": True}], "then": [{"delete": {"key": "none"}}]}
+    with Cluster(tmp_path, 1, settings={"access.audit_prefixes": ["flags/"]}) as cluster:
+        node = cluster.nodes[1]
+        for _ in range(2):
+            send("PUT", "/kv/flags/a", b"1", "first")
+            send("POST", "/txn", json.dumps(txn).encode(), "second")
+        cluster.terminate(1)
+    assert re.findall(r'"method": "(\w+)"', node.log.read_text()) == ["put", "put", "retry"]

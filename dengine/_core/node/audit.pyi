@@ -6,7 +6,8 @@ class WriteAudit:
     """Calls `record(token, address, revision, changes)` before a write is acknowledged.
 
     `current` returns the token and address of the running Python handler's caller. A change is a
-    key and its new value or None. The key is None if the history no longer has the changes.
+    key and its new value or None. The key is None if the history no longer has the changes. The
+    last argument of `record` is true for a retry whose first attempt may have changed nothing.
     """
 
     def __init__(
@@ -14,5 +15,5 @@ class WriteAudit:
         driver: Driver,
         prefixes: tuple[bytes, ...],
         current: Callable[[], tuple[str, str]],
-        record: Callable[[str, str, int, list[tuple[bytes | None, bytes | None]]], object],
+        record: Callable[[str, str, int, list[tuple[bytes | None, bytes | None]], bool], object],
     ) -> None: ...

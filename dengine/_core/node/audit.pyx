@@ -8,7 +8,7 @@ from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport OK, Waiter
 from dengine._core.node.driver cimport Driver
-from dengine._core.store.command cimport BATCH, IN_SESSION, KEYED, LOCK, REVOKE, TXN
+from dengine._core.store.command cimport BATCH, IN_SESSION, KEYED, LOCK, PUT, PUT_IF, REVOKE, TXN
 from dengine._core.store.history cimport NONE, Edit, History, Position
 from dengine._core.store.results cimport Result, Results
 
@@ -50,14 +50,14 @@ cdef class WriteAudit:
             return
         revision = waiter.changed_at or revision
         changes = self.changes_at(driver.core.state.history, revision)
+        # A retry's first attempt may have no line. Only a put is sure to have made its revision.
+        is_own = waiter.changed_at or <int>command[0] & ~(KEYED | IN_SESSION) in (PUT, PUT_IF)
         if changes is None:                     # a write beyond the size of the history
             changes = [(None, None)]
-        elif not waiter.changed_at:
-            # A retry, whose first attempt may have no line. If that has changed nothing, the
-            # revision is that of another write.
+        elif not is_own:
             changes = [change for change in changes if change[0] in command]
         if changes:
-            self.record(*origin, revision, changes)
+            self.record(*origin, revision, changes, not is_own)
 
     cdef list changes_at(self, History history, uint64_t revision):
         cdef list changes = []
