@@ -6,6 +6,7 @@ Secrets are generated locally and only their hashes are sent. Any node accepts t
 from __future__ import annotations
 
 import json
+import re
 import time
 from base64 import b64encode
 from collections.abc import Callable, Iterable
@@ -143,6 +144,7 @@ def change(
     """Replace the permissions of a token.
 
     The token keeps its prefixes unless --prefix, --allow, --all-keys or --admin is given.
+    One that was made with --allow needs one of these.
     """
     check_name(name)
     if all_keys and (prefixes or allow):
@@ -205,6 +207,8 @@ def permission_fields(
         return grant_fields(rights, prefixes)
     if rights or prefixes:
         raise click.UsageError("--allow cannot be combined with other permissions or --prefix.")
+    if any(re.search(rf",({'|'.join(PERMISSIONS)})[,:]", each.partition(":")[2]) for each in allow):
+        raise click.UsageError("Repeat --allow for each prefix.")
     parts = (each.split(":", 1) for each in allow)
     return {"allow": [grant_fields(names.split(","), prefix) for names, *prefix in parts]}
 

@@ -104,6 +104,7 @@ def test_command_creates_lists_and_changes_grants(node):
     assert grants() == [(["read", "watch"], ["flags/"]), (["write"], ["a:b/"])]
     token(node, "change worker --allow read --allow write:w/")
     assert grants() == [(["read"], []), (["write"], ["w/"])]
+    assert "differ by prefix" in token(node, "change worker --read --write", status=1).stderr
     token(node, "change worker --read --write --prefix a/ --prefix b/")
     assert grants() == [(["read", "write"], ["a/", "b/"])]
 
@@ -114,6 +115,7 @@ def test_command_creates_lists_and_changes_grants(node):
         ("--read --prefix a/ --write --prefix b/", 2, "--allow read:a/ --allow write:b/"),
         ("--prefix a/ --read --prefix b/ --write", 2, "--allow read:a/ --allow write:b/"),
         ("--allow read:a/ --write", 2, "cannot be combined"),
+        ("--allow read:a/,write:b/", 2, "Repeat --allow"),
         ("--allow reed:a/", 1, "reed"),
         ("--allow flags/", 1, "flags/"),
         ("--allow admin:a/", 1, "applies to all keys"),

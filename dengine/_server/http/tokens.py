@@ -118,6 +118,7 @@ class Tokens:
         """Replace a token's permissions. Keep its secret, and its prefixes unless given."""
         name = token_name(request)
         body = parse_body(request)
+        names_keys = body.allow or body.prefixes_base64 or body.prefixes is not msgspec.UNSET
         for _ in range(ATTEMPTS):
             await self.engine._pin(consistency="linearizable")
             before = self.records.get(name.encode())
@@ -126,6 +127,11 @@ class Tokens:
             old = decode_record(before)
             if body.hash and body.hash.lower() != old.hash.hex():
                 raise RequestError("a token's secret cannot change; revoke it and create a new one")
+            if old.allow and "admin" not in body.rights and not names_keys:
+                raise RequestError(
+                    f"the permissions of {name} differ by prefix; say where the new ones apply, "
+                    "with --allow, --prefix or --all-keys"
+                )
             if body.certificate != old.certificate and (
                 conflict := self.other_owner(name, body.certificate)
             ):
