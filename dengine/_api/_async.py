@@ -588,6 +588,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
             lambda consistency: self._read_mirror(raw, consistency),
             lambda: self.watch(prefix=raw, timeout=IDLE_CHECK_S),
             lambda compare, seconds: self.txn(compare, timeout=seconds),
+            self._generation,
         )
         return AsyncMirror(source, on_change, consistency)
 

@@ -582,6 +582,7 @@ class Database(Sealed, DictOperations):
             lambda consistency: self._read_mirror(raw, consistency),
             lambda: self.watch(prefix=raw, timeout=IDLE_CHECK_S),
             lambda compare, seconds: self.txn(compare, timeout=seconds),
+            self._generation,
         )
         return Mirror(source, on_change, consistency)
 

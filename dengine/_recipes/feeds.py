@@ -26,6 +26,7 @@ class State(NamedTuple):
 
     items: dict[bytes, bytes]
     revision: int
+    generation: int = 0  # see `Source`
 
 
 class Source(NamedTuple):
@@ -35,6 +36,7 @@ class Source(NamedTuple):
     read: Callable[[Consistency], State | Awaitable[State]]
     watch: Callable[[], Watch | AsyncWatch]  # from now on, with a timeout of IDLE_CHECK_S
     txn: Callable[[Operations, float], Outcome | Awaitable[Outcome]]  # comparisons, timeout
+    generation: Callable[[], int]  # rises once a client has met a restored or recreated store
 
 
 class Feed:
@@ -47,6 +49,7 @@ class Feed:
         self.loaded = 0  # the revision of that read
         self.delay_s = 0.0
         self.is_closed = False
+        self.is_waiting = False  # for the store, so no callback is running
 
     async def load(self) -> State:
         """Have a watch accepted, and then read all keys, so that no change falls in between."""
@@ -75,6 +78,7 @@ class Feed:
         if self.delay_s:
             await resolve(self.sleep(self.delay_s * random.uniform(0.5, 1.0)))
         try:
+            self.is_waiting = True
             found = None if self.is_closed else await self.read_next()
         except ClosedError:
             raise
@@ -83,6 +87,8 @@ class Feed:
                 await self.end_watch()
             self.delay_s = min(max(2 * self.delay_s, MIN_DELAY_S), MAX_DELAY_S)
             return error.with_traceback(None)
+        finally:
+            self.is_waiting = False
         self.delay_s = 0.0
         return found
 

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 
 EVENT_S = 0.002  # `wait` expects an event for this long, and then asks the store
 ASK_S = 5.0  # the timeout of that request
+JOIN_S = 0.5  # `close` waits for a callback, but only this long for a request
 CALLBACK_FAILED = "on_change raised an exception; the mirror keeps running"
 NOT_AWAITED = (
     "on_change is async, but this mirror is blocking; pass a plain function, or use "
@@ -86,6 +87,7 @@ class BaseMirror(Mapping[bytes, bytes]):
         self._is_eventual = consistency == "eventual"
         self._on_change = on_change
         self._items: dict[bytes, bytes] = {}
+        self._generation = 0
         self._lock = threading.RLock()  # a signal handler may read in the middle of a read
         self._error: errors.Error | None = errors.ClosedError(
             "the mirror is not open; use it inside its `with` block"
@@ -167,13 +169,13 @@ class BaseMirror(Mapping[bytes, bytes]):
     async def _begin(self) -> None:
         feed = self._feed
         state = resolve(feed.source.read("eventual")) if self._is_eventual else feed.load()
-        self._items, self.revision = await state
+        self._items, self.revision, self._generation = await state
         self.stale = self._is_eventual
         self._error = None
 
     def _end(self, error: errors.Error) -> None:
         if self._error is None:
-            self._error = error
+            self._error, self.stale = error, True
             self._notify()
 
     def _advance(self, revision: int, expected: int | None = None) -> None:
@@ -213,12 +215,15 @@ class BaseMirror(Mapping[bytes, bytes]):
         while self._error is None:
             with self._lock:
                 current, count = self.revision, len(self._items)
-            if current >= revision:
+                is_comparable = self._generation == self._feed.source.generation()
+            if current >= revision and is_comparable:
                 break
             if await self._wait_for_change(current, max(0.0, min(pause_s, end - monotonic()))):
                 pause_s = EVENT_S
             elif (left := min(end - monotonic(), ASK_S)) > 0:
-                self._advance(await self._feed.unchanged_until(current, count, left), current)
+                latest = await self._feed.unchanged_until(current, count, left)
+                if self._generation == self._feed.source.generation():
+                    self._advance(latest, current)
                 pause_s = IDLE_CHECK_S
             else:
                 raise TimeoutError(
@@ -245,7 +250,7 @@ class BaseMirror(Mapping[bytes, bytes]):
 
     def _resync(self, state: State) -> object:
         """Replace the contents after a gap. Changes that cancelled out are not reported."""
-        items, revision = state
+        items, revision, generation = state
         before = self._items
         changes = [
             Change(key, items.get(key), revision, before.get(key))
@@ -253,8 +258,7 @@ class BaseMirror(Mapping[bytes, bytes]):
             if items.get(key) != before.get(key)
         ]
         with self._lock:
-            self._items = items
-            self.revision = revision
+            self._items, self.revision, self._generation = items, revision, generation
             self.stale, self.error = False, None
         self._notify()
         return self._call_on_change(revision, changes)
@@ -334,8 +338,10 @@ class Mirror(BaseMirror):
         self._closed.set()
         if isinstance(watch := self._feed.watch, Watch):
             watch.close()
-        if self._thread.is_alive() and self._thread is not threading.current_thread():
-            self._thread.join()
+        while self._thread.is_alive() and self._thread is not threading.current_thread():
+            self._thread.join(JOIN_S)
+            if self._feed.is_waiting:
+                break
 
     def __enter__(self) -> Self:
         return self

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 import sys
 from collections import deque
@@ -17,7 +18,7 @@ from collections.abc import (
     MutableMapping,
     Set,
 )
-from functools import partial
+from functools import lru_cache, partial
 from itertools import chain, compress, filterfalse, islice, repeat
 from operator import length_hint
 from types import MappingProxyType, NoneType
@@ -32,6 +33,7 @@ from dengine._recipes.ranges import USED_UP, Listed, NoSet
 from dengine._recipes.sets import DictSet, SetView
 from dengine._recipes.transact import NotIterable
 from dengine._values.codecs import CodecName, checked_codec
+from dengine.errors import DecodeError
 
 if TYPE_CHECKING:
     from dengine._recipes.async_stores import AsyncStoreLike
@@ -76,27 +78,6 @@ class TypedEntry(NamedTuple, Generic[T]):
     value: T
     mod_revision: int
     revision: int
-
-
-class Decoded(Mapping[str, T]):
-    """Stored pairs without those of locks. A value is decoded whenever it is read."""
-
-    def __init__(self, view: View[T], pairs: Iterable[Pair]) -> None:
-        self._decode, self._prefix = view._codec.decode, view._prefix
-        self._data = {view._name(key): data for key, data in pairs if not is_lock(key)}
-
-    def __getitem__(self, key: str) -> T:
-        value: T = self._decode(self._prefix + key, self._data[key])
-        return value
-
-    def __contains__(self, key: object) -> bool:
-        return key in self._data
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._data)
-
-    def __len__(self) -> int:
-        return len(self._data)
 
 
 if TYPE_CHECKING:
@@ -172,8 +153,23 @@ class View(Sealed, Generic[T]):
         deleted = [self._name(each.key) for each in changes if each.value is None]
         typed = TypedEvent(event.revision, values, deleted)
         if before := [(each.key, each.previous) for each in changes if each.previous is not None]:
-            typed.previous = Decoded(self, before)
+            typed.previous = self._readable(before)
         return typed
+
+    def _readable(self, pairs: Iterable[Pair]) -> dict[str, T]:
+        """Decode stored pairs, without those of locks, and those of the wrong type."""
+        found: dict[str, T] = {}
+        for pair in pairs:
+            try:
+                found.update(() if is_lock(pair[0]) else [self._item(pair)])
+            except DecodeError as error:
+                warn_once(str(error))
+        return found
+
+
+@lru_cache(1000)
+def warn_once(error: str) -> None:
+    logging.getLogger("dengine.mirror").error("a value is left out: %s", error)
 
 
 class TypedBase(View[T], MutableMapping[str, T]):

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from inspect import iscoroutinefunction
+from itertools import filterfalse
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from dengine._model.types import Event, public
 from dengine._recipes.blocking import resolve
-from dengine._recipes.mirrors import AsyncMirror, BaseMirror, Mirror, log
+from dengine._recipes.mirrors import AsyncMirror, BaseMirror, Mirror
 from dengine._values.codecs import decode_error
-from dengine.errors import DecodeError
-from dengine.typed._base import Decoded, TypedEvent, View, is_lock, key_error
+from dengine.typed._base import TypedEvent, View, is_lock, key_error
 
 T = TypeVar("T")
 
@@ -59,25 +59,22 @@ class TypedMirrorBase(Mapping[str, T]):
         return isinstance(key, str) and self._stored(key) is not None
 
     def __len__(self) -> int:
-        return len(self._snapshot())
+        return len(self.keys())
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._snapshot())
+        return iter(self.keys())
 
     def keys(self) -> KeysView[str]:
         """Return a snapshot of the keys."""
-        return self._snapshot().keys()
+        return dict.fromkeys(map(self._view._name, filterfalse(is_lock, self._mirror))).keys()
 
     def values(self) -> ValuesView[T]:
-        """Return a snapshot of the values."""
-        return self._snapshot().values()
+        """Return a snapshot of the values. One of the wrong type is logged and left out."""
+        return self._view._readable(self._mirror.items()).values()
 
     def items(self) -> ItemsView[str, T]:
-        """Return a snapshot of the (key, value) pairs."""
-        return self._snapshot().items()
-
-    def _snapshot(self) -> Decoded[T]:
-        return Decoded(self._view, self._mirror.items())
+        """Return a snapshot of the (key, value) pairs, with the same exception."""
+        return self._view._readable(self._mirror.items()).items()
 
     def __repr__(self) -> str:
         return f"<dengine.{type(self).__name__} {self._view._prefix!r} at revision {self.revision}>"
@@ -87,7 +84,7 @@ class TypedMirrorBase(Mapping[str, T]):
 class TypedMirror(TypedMirrorBase[T]):
     """A read-only dict that follows a typed view. Returned by `Typed.mirror`. See `Mirror`.
 
-    Every read returns a new object, and raises DecodeError only for a value of the wrong type.
+    Every read returns a new object, and raises DecodeError only for a key of the wrong type.
     """
 
     if TYPE_CHECKING:  # see `public`
@@ -136,16 +133,10 @@ def with_typed_events(
 ) -> Callable[[Event], object] | None:
     """Adapt a callback. A value that cannot be decoded must not hide the other changes."""
 
-    def is_readable(key: bytes, value: bytes | None) -> bool:
-        try:
-            view._decode(view._prefix + view._name(key), value)
-        except DecodeError as error:
-            log.error("on_change is not told of a key: %s", error)
-            return False
-        return True
-
     def call(event: Event) -> object:
-        changes = [c for c in event.changes if is_lock(c.key) or is_readable(c.key, c.value)]
+        changes = [
+            c for c in event.changes if c.value is None or view._readable([(c.key, c.value)])
+        ]
         typed = view._event(Event(event.revision, tuple(changes)))
         return on_change(typed) if on_change and typed else None
 

@@ -104,6 +104,9 @@ class AsyncBackend(ABC):
     def _read_mirror(self, prefix: bytes, consistency: Consistency) -> Awaitable[State]:
         """Read all keys under `prefix` at one revision."""
 
+    def _generation(self) -> int:
+        return 0
+
     # ------------------------------------------------------------------ leases, locks and machines
     @abstractmethod
     def _grant(self, ttl: float, timeout: float | None) -> Awaitable[int]:

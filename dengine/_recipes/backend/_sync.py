@@ -105,6 +105,9 @@ class Backend(ABC):
     def _read_mirror(self, prefix: bytes, consistency: Consistency) -> State:
         """Read all keys under `prefix` at one revision."""
 
+    def _generation(self) -> int:
+        return 0
+
     # ------------------------------------------------------------------ leases, locks and machines
     @abstractmethod
     def _grant(self, ttl: float, timeout: float | None) -> int:

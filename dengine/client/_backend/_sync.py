@@ -175,7 +175,10 @@ class HttpBackend(BaseClient, Database):
     def _read_mirror(self, prefix: bytes, consistency: Consistency) -> State:
         selected = ranges.bounds(prefix, b"", b"", None, False, consistency)
         items, revision = self._read_all(ranges.items(selected), None)
-        return State(dict(items), revision)
+        return State(dict(items), revision, self._generation())
+
+    def _generation(self) -> int:
+        return self._endpoints[0].cluster.changes
 
     # ------------------------------------------------------------------ leases, locks and machines
     def _grant(self, ttl: float, timeout: float | None) -> int:
