@@ -54,8 +54,8 @@ groups:
       - alert: DengineRequestsFailing
         # A full disk or memory (507) has its own alerts, and 501 is the caller's mistake.
         expr: sum by (job, instance, code) (
-            rate(dengine_http_requests_total{status=~"500|503|504"}[2m])
-            or rate(dengine_grpc_requests_total{code=~"Internal|ResourceExhausted|Unavailable"}[2m])
+            rate(dengine_http_requests_total{status=~"500|503|504"}[3m])
+            or rate(dengine_grpc_requests_total{code=~"Internal|ResourceExhausted|Unavailable"}[3m])
           ) > 0
         for: 10m
         labels: {severity: warning}

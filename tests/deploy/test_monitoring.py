@@ -90,4 +90,6 @@ def test_every_panel_has_a_description_and_uses_the_variables() -> None:
         assert panel["type"] == "row" or panel["description"]
         for target in panel.get("targets", []):
             assert 'job="$cluster"' in target["expr"]
+            if "$__rate_interval" in target["expr"]:  # Prometheus scrapes once a minute by default
+                assert (panel["interval"], "vector(0)" in target["expr"]) == ("1m", False)
             assert target["datasource"]["uid"] == "${datasource}"
