@@ -422,8 +422,8 @@ def start_tracing(config: Config, stack: contextlib.ExitStack) -> "Spans":
         ) from None
     except (ValueError, StopIteration) as error:
         raise ConfigError(
-            f"an OTEL_... environment variable names an unknown component: {error!r};"
-            " correct it, or install the component"
+            f"cannot set up tracing: {str(error) or 'a component is not installed'}; correct the "
+            "OTEL_... environment variables, or install what they name"
         ) from None
     stack.callback(provider.close)
     return Spans(provider.tracer)

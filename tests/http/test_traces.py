@@ -79,6 +79,19 @@ def test_request_span_is_a_child_of_its_traceparent() -> None:
     serving(test, trace=traced.spans)
 
 
+def test_odd_path_and_the_port_in_the_host() -> None:
+    traced = Traced()
+
+    async def test(server) -> None:
+        async with server.client() as client:
+            await client.fetch(b"GET //[x?a HTTP/1.1\r\nHost: [::1]:81\r\n\r\n")
+            [span] = await traced.next(server, 1)
+        expected = {"url.path": "//[x", "server.address": "::1", "server.port": 81}
+        assert expected.items() <= attributes_of(span).items()
+
+    serving(test, trace=traced.spans)
+
+
 def test_each_pipelined_request_gets_a_span() -> None:
     """Covers queued, handler-served and invalid requests. Unparsable input gets no span."""
     traced = Traced()

@@ -124,6 +124,28 @@ def test_trace_spans_the_client_and_the_node(collector: Collector, tmp_path: Pat
     assert attributes["url.full"].string_value == f"{url}/kv/k"
 
 
+def test_no_span_is_exported_if_the_environment_says_so(collector, tmp_path, monkeypatch):
+    monkeypatch.setenv("OTEL_TRACES_EXPORTER", "none")
+    with Cluster(tmp_path, 1, settings={"tracing.enabled": True}) as cluster:
+        assert cluster.put(1, "k", "v").status == 200
+        assert cluster.terminate(1) == 0
+    assert collector.spans == {}
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "reason"),
+    [
+        ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc", "the exporter otlp_proto_grpc is not installed"),
+        ("OTEL_BSP_MAX_QUEUE_SIZE", "100", "max_export_batch_size must be less than or equal"),
+    ],
+)
+def test_variable_that_cannot_be_honored_is_named(tmp_path, monkeypatch, name, value, reason):
+    monkeypatch.setenv(name, value)
+    cluster = Cluster(tmp_path, 1, settings={"tracing.enabled": True})
+    assert cluster.spawn(1).wait(30) == 2
+    assert reason in cluster.nodes[1].log.read_text()
+
+
 @pytest.mark.parametrize(
     ("module", "propagators", "expected"),
     [
@@ -132,7 +154,7 @@ def test_trace_spans_the_client_and_the_node(collector: Collector, tmp_path: Pat
             "baggage",
             r"tracing.enabled = true: no module named .*; run `pip install opentelemetry-sdk",
         ),
-        ("unrelated", "pigeon", "an OTEL_.* unknown component: .*pigeon"),
+        ("unrelated", "pigeon", "cannot set up tracing: .*pigeon"),
     ],
 )
 def test_error_names_the_missing_tracing_component(

@@ -8,14 +8,16 @@ imported only if tracing is enabled.
 from __future__ import annotations
 
 import logging
+import os
+import re
 import threading
-from urllib.parse import urlsplit
+from collections.abc import Iterator
+from importlib.metadata import entry_points
 
 from opentelemetry import propagate, trace
-from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 from opentelemetry.sdk.resources import OTELResourceDetector, Resource
 from opentelemetry.sdk.trace import TracerProvider
-from opentelemetry.sdk.trace.export import BatchSpanProcessor
+from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExporter
 from opentelemetry.util.types import AttributeValue
 
 from dengine._server.route_table import template_of
@@ -25,15 +27,14 @@ from dengine.version import VERSION
 
 CLOSE_S = 2.0
 METHODS = {"GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "TRACE"}
-# Span attributes taken from request headers.
-HEADER_ATTRIBUTES = {"host": "server.address", "user-agent": "user_agent.original"}
+HOST = re.compile(r"\[?(.*?)\]?(?::([0-9]{1,5}))?")
 logger = logging.getLogger("dengine.http")
 Ended = tuple[int, bytes, bytes, list[tuple[bytes, bytes]], int, int, str, int, object, bool]
 
 
 class Provider:
     """The node's tracer. Uses the process's tracer provider if there is one, as under
-    `opentelemetry-instrument`, and otherwise exports by OTLP according to the OTEL_* variables."""
+    `opentelemetry-instrument`, and otherwise exports according to the OTEL_* variables."""
 
     own: TracerProvider | None = None
 
@@ -51,7 +52,8 @@ class Provider:
                     }
                 ),
             )
-            self.own.add_span_processor(BatchSpanProcessor(OTLPSpanExporter()))
+            for exporter in exporters():
+                self.own.add_span_processor(BatchSpanProcessor(exporter))
             trace.set_tracer_provider(self.own)
         self.tracer = trace.get_tracer("dengine.http", VERSION)
 
@@ -61,6 +63,19 @@ class Provider:
             last = threading.Thread(target=self.own.shutdown, name="dengine-spans", daemon=True)
             start_thread(last)
             last.join(CLOSE_S)
+
+
+def exporters() -> Iterator[SpanExporter]:
+    """Yield those that the environment names. Raise ValueError if one is not installed."""
+    get = os.environ.get
+    protocol = get("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL") or get("OTEL_EXPORTER_OTLP_PROTOCOL")
+    otlp = f"otlp_proto_{(protocol or 'http').strip().removesuffix('/protobuf')}"
+    for name in (get("OTEL_TRACES_EXPORTER") or "otlp").lower().replace(",", " ").split():
+        if name != "none":
+            name = otlp if name == "otlp" else name
+            if not (found := entry_points(group="opentelemetry_traces_exporter", name=name)):
+                raise ValueError(f"the exporter {name} is not installed")
+            yield found[name].load()()
 
 
 class WarningForwarder(logging.Handler):
@@ -105,14 +120,14 @@ class Spans:
         for field, value in fields:  # tracestate and baggage may be repeated
             key, text = field.decode("latin-1").lower(), value.decode("latin-1").strip()
             headers[key] = f"{headers[key]},{text}" if key in headers else text
-        url = urlsplit(target.decode("latin-1"))
-        verb, route = method.decode(), template_of(url.path)
+        path, _, query = target.decode("latin-1").partition("?")
+        verb, route = method.decode(), template_of(path)
         name = f"{verb if verb in METHODS else 'HTTP'} {route}".rstrip()
         span = self.tracer.start_span(
             name,
             propagate.extract(headers),
             trace.SpanKind.SERVER,
-            attributes_of(verb, url.path, url.query, route, headers, peer, secure),
+            attributes_of(verb, path, query, route, headers, peer, secure),
             start_time=began_ns,
         )
         if waited_us and span.is_recording():
@@ -151,6 +166,10 @@ def attributes_of(
         found["http.route"] = route
     if isinstance(peer, tuple):
         found["network.peer.address"] = peer[0]
-    return found | {
-        name: headers[header] for header, name in HEADER_ATTRIBUTES.items() if header in headers
-    }
+    if "user-agent" in headers:
+        found["user_agent.original"] = headers["user-agent"]
+    if "host" in headers and (host := HOST.fullmatch(headers["host"])):
+        found["server.address"] = host[1]
+        if host[2]:
+            found["server.port"] = int(host[2])
+    return found
