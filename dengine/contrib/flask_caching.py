@@ -22,6 +22,8 @@ class DengineCache(cachelib.DengineCache, BaseCache):
         max_bytes: The most that the entries of this prefix take together, 64 MiB by default.
     """
 
+    ignore_errors = True  # until Flask-Caching 2.4, `delete_many` reads this after a missing key
+
     @classmethod
     def factory(
         cls, app: Any, config: dict[str, Any], args: list[Any], kwargs: dict[str, Any]

@@ -32,6 +32,7 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
+from huey import __version__ as huey_version
 from huey.api import Huey, Task
 from huey.constants import EmptyData
 from huey.exceptions import ConfigurationError
@@ -416,7 +417,9 @@ class DengineStorage(Backend, BaseStorage):
     def wait_result(
         self, key: Key, timeout: float | None = None, backoff: float = 1.15, max_delay: float = 1.0
     ) -> bool:
-        end = time.monotonic() + (inf if timeout is None else timeout)
+        if timeout is None or (timeout == 0 and huey_version != "3.5.5"):  # as huey's own storages
+            timeout = inf
+        end = time.monotonic() + timeout
         while not self.has_data_for_key(key):
             if (left := end - time.monotonic()) <= 0:
                 return False

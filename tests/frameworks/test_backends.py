@@ -194,6 +194,9 @@ def test_flask_caching(url):
     ]
     cache.delete_memoized(square)
     assert (square(3), calls) == (9, ["index", 3, 3])
+    cache.set("price", 5)
+    cache.delete_many("expired", "price")
+    assert cache.get("price") is None
 
 
 def test_an_idle_worker_is_woken_by_a_task(url):

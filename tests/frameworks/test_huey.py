@@ -1,12 +1,13 @@
 """huey with tasks that run twice, exit or cannot be loaded, and with a full store."""
 
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from unittest.mock import Mock
 
 import pytest
-from huey import chord
+from huey import MemoryHuey, chord
 from huey.api import ChordConfig
 from huey.exceptions import TaskException
 
@@ -161,3 +162,14 @@ work(consumer())
 print(queued > 20, sorted(done) == [*range(queued)])""",
     )
     assert output.splitlines() == ["True", "True True"]
+
+
+def test_timeout_of_zero_means_what_it_does_for_hueys_own_storage(huey):
+    def waits(storage):
+        writer = threading.Timer(0.2, storage.put_data, ["key", b"result"])
+        writer.start()
+        found = storage.wait_result("key", 0)
+        writer.join()
+        return found
+
+    assert waits(huey.storage) == waits(MemoryHuey().storage)

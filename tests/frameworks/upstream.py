@@ -2,6 +2,9 @@
 
     python -m tests.frameworks.upstream         all of them, on a shared store and on three nodes
     python -m tests.frameworks.upstream lowest  with the lowest versions that the extras allow
+    python -m tests.frameworks.upstream newest  with the newest ones
+
+The last two also run our own quick tests of the backends.
 
 The tests come from the source packages of the installed versions, which pip downloads into
 build/frameworks. The files in suites/ only point them at dengine. Each suite runs in its own
@@ -26,7 +29,7 @@ from pathlib import Path
 from tests.support.cluster import ROOT, Cluster
 
 SOURCES = ROOT / "build" / "frameworks"
-LOWEST = SOURCES / "lowest"
+OTHERS = SOURCES / "others"  # the lowest or the newest versions
 # The directory of each source package from which its tests are imported. huey's are in its wheel.
 IMPORT_ROOTS = {
     "django": "tests",
@@ -97,7 +100,7 @@ def run_suite(package: str, url: str, directory: Path, skip: tuple[str, ...]) ->
     paths = [
         *([] if root is None else [source(package) / root]),
         ROOT,
-        *([LOWEST] if str(LOWEST) in sys.path else []),
+        *([OTHERS] if str(OTHERS) in sys.path else []),
     ]
     environment = {
         name: value
@@ -154,23 +157,28 @@ def run_all(
         )
 
 
-def use_lowest_versions() -> None:
-    """Install them beside the environment, and put them first on the path."""
+def use_other_versions(lowest: bool) -> bool:
+    """Put them first on the path, and return whether our own tests pass with them."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    pins = [
-        re.sub(r">=([\d.]+).*", r"==\1", requirement)
-        for package in IMPORT_ROOTS
+    wanted = [
+        re.sub(r">=([\d.]+).*", r"==\1", requirement) if lowest else requirement
+        for package in (*IMPORT_ROOTS, "flask-caching")
         for requirement in project["optional-dependencies"][package]
+        if not requirement.startswith("dengine")
     ]
-    shutil.rmtree(LOWEST, ignore_errors=True)
-    pip("install", "--no-compile", "--target", LOWEST, *pins)
-    sys.path.insert(0, str(LOWEST))
+    shutil.rmtree(OTHERS, ignore_errors=True)
+    pip("install", "--no-compile", "--target", OTHERS, *wanted)
+    sys.path.insert(0, str(OTHERS))
+    print(*sorted(each.stem for each in OTHERS.glob("*.dist-info")), flush=True)
+    command = [sys.executable, "-m", "pytest", "-n", "2", "--tier", "quick", "tests/frameworks"]
+    environment = os.environ | {"PYTHONPATH": str(OTHERS)}
+    return subprocess.run(command, cwd=ROOT, env=environment).returncode == 0
 
 
 def main() -> int:
-    if "lowest" in sys.argv:
-        use_lowest_versions()
     failed = False
+    if {"lowest", "newest"} & {*sys.argv}:
+        failed = not use_other_versions("lowest" in sys.argv)
     for setup in [name for name in SETUPS if name in sys.argv] or SETUPS:
         with tempfile.TemporaryDirectory() as directory:
             results = run_all(
