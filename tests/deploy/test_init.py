@@ -153,6 +153,23 @@ def test_service_notifies_systemd(tmp_path: Path) -> None:
 
 
 @needs_program("systemd-analyze")
+def test_unit_allows_the_system_calls_of_the_core(tmp_path: Path) -> None:
+    def calls(*groups: str) -> set[str]:
+        command = ["systemd-analyze", "syscall-filter", *groups]
+        names = {*re.findall(r"^    ([@\w-]+)$", subprocess.check_output(command, text=True), re.M)}
+        return names.union(*(calls(name) for name in names if name[0] == "@"))
+
+    run_init(tmp_path, "--hosts", "db1,db2,db3")
+    [line] = re.findall(r"SystemCallFilter=(@.*)", (tmp_path / "dengine@.service").read_text())
+    group, *allowed = line.split()
+    core = ROOT / "dengine/_core"
+    source = "".join(each.read_text() for each in core.rglob("*.h"))
+    used = {*re.findall(r"(?:\b(\w+)\(|SYS_(\w+))", source)}
+    names = {a or b for a, b in used} - {"getpagesize", "syscall"}  # functions of libc
+    assert names & calls("@known") - calls(group) == {*allowed}
+
+
+@needs_program("systemd-analyze")
 def test_systemd_analyze_accepts_the_unit(tmp_path: Path) -> None:
     run_init(tmp_path, "--hosts", "db1,db2,db3", "--program", "/bin/true")
     done = subprocess.run(
