@@ -23,6 +23,7 @@ class CoreStatus(TypedDict):
     term: int
     leader: int
     commit: int
+    leader_commit: int
     applied: int
     first: int
     last: int
@@ -75,6 +76,7 @@ class MemberStatus(TypedDict):
     role: str
     promoting: bool
     connected: bool
+    full: bool  # its disk or memory; only the leader knows that
     match: int | None  # of another member, only the leader knows it
 
 

@@ -40,3 +40,12 @@ def size(count: int | None) -> str:
             return f"{number(value)} {unit}"
         value /= 1024
     return f"{number(value)} TiB"
+
+
+def span(seconds: float) -> str:
+    """Format a longer period in seconds, minutes, hours or days."""
+    if seconds < 120:
+        return f"{seconds:.0f} s"
+    if seconds < 7200:
+        return f"{seconds / 60:.0f} min"
+    return f"{seconds / 3600:.0f} h" if seconds < 172_800 else f"{seconds / 86400:.0f} days"

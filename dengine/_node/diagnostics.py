@@ -9,9 +9,9 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections import deque
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import TYPE_CHECKING
 
 from dengine._model.status_text import size
@@ -67,7 +67,7 @@ class Diagnostics:
     """The diagnostics of one node. Must be used from its event loop."""
 
     def __init__(self) -> None:
-        self.events: deque[tuple[float, str]] = deque(maxlen=EVENTS)  # (wall clock, text)
+        self.events: list[tuple[float, str]] = []  # (wall clock, text), oldest first
         self._unreachable: dict[int, _Unreachable] = {}
         self._limiter = LogRateLimiter()
         self._checked = 0.0
@@ -82,7 +82,7 @@ class Diagnostics:
         self, level: int, text: str, key: Hashable = None, burst: int = 1, event: str = ""
     ) -> None:
         """Log `text` with rate limiting. Pass `key` to group texts that differ in details."""
-        line = level, text, event or text
+        line = level, text, event or text, time.time()
         times = self._limiter.due(key or text, line, burst)
         if times is not None:
             self._write(*line, times=times)
@@ -91,9 +91,11 @@ class Diagnostics:
         """Log a state change. These are only suppressed if the state keeps flapping."""
         self.report(logging.INFO, text, key, CHANGES, event)
 
-    def _write(self, level: int, text: str, event: str, *, times: int) -> None:
-        log.log(level, "%s", with_count(text, times))
-        self.events.append((time.time(), event))
+    def _write(self, level: int, text: str, event: str, at: float, *, times: int) -> None:
+        """A line that was held back may be outdated by now, so it keeps its time."""
+        ago = f" ({seconds:.0f} s ago)" if (seconds := time.time() - at) > SLOW_S else ""
+        log.log(level, "%s%s", with_count(text, times), ago)
+        self.events[:] = sorted([*self.events, (at, event)], key=itemgetter(0))[-EVENTS:]
 
     def check_availability(self, reason: str | None) -> None:
         """Report when the node stops serving, for this reason, and when it serves again."""

@@ -22,6 +22,7 @@ from rich.text import Text
 
 from dengine import errors
 from dengine._model.status_text import describe_memory, describe_transfer, number, size
+from dengine._model.verdict import cluster_commit, verdict_of
 from dengine.cli import admin
 from dengine.cli.admin import failure_reason
 from dengine.cli.arguments import Seconds
@@ -125,7 +126,9 @@ class History:
         now = time.time()
         for node in nodes:
             url = node["url"]
-            if (commit := node.get("commit")) is not None:
+            if (commit := cluster_commit(node)) is None:
+                self.commits.pop(url, None)
+            else:
                 node["entries/s"] = self.rate(url, Progress(now, commit))
             node["waiting"] = node.get("counters", {}).get("writes_waiting", "-")
             if self.health.setdefault(url, node["health"]) != node["health"]:
@@ -209,20 +212,13 @@ def problems(node: Report) -> Iterator[str]:
     """Yield one line for each problem that the node has or reports."""
     if node["health"].startswith(DOWN):
         yield f"{node['url']} is {node['health']}"
-    if node.get("unavailable"):
-        yield f"{name(node)} is unavailable because {node['unavailable']}"
+        return
+    _, headline, troubles = verdict_of({**node, "node_id": node.get("node")})
+    if headline and node.get("formed") is not False:  # `advice` knows more about that
+        yield headline
     if "denied" in node:
         yield f"{name(node)} shows only its public status: {node['denied']}"
-    tls = node.get("tls")
-    for each in tls.get("expiring", ()) if tls else ():
-        left = each["in_s"]
-        when = f"expires in {left / 86400:.1f} days" if left > 0 else "has expired"
-        yield f"{name(node)}: the certificate in {each['file']} {when}"
-    for other in node.get("unreached", ()):
-        yield (
-            f"{name(node)} has not reached node {other['id']} at {other['address']} for "
-            f"{other['for_s']:.0f} s: {other['why']}"
-        )
+    yield from troubles
 
 
 def advice(nodes: list[Report]) -> Iterator[str]:

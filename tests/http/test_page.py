@@ -1,7 +1,6 @@
 """The status page: its content, how it is served, and how it behaves in a browser."""
 
 import asyncio
-import contextlib
 import logging
 import re
 from collections.abc import AsyncIterator
@@ -12,13 +11,11 @@ from typing import Any
 import pytest
 
 from dengine import Engine
-from dengine._server.http import page
-from dengine._server.http.health import CONNECTIONS
 from dengine._server.http.page.view import HISTORY_S, SAMPLE_S, History, build_view, quantile
 from tests.contract.blocking import Blocking, loop_in_thread
 from tests.page.browser import WAIT_S, chromium, errors_of, needs_chromium
 from tests.support.cluster import Answer, eventually, free_ports, request
-from tests.support.engines import run, until
+from tests.support.engines import run
 
 MARKUP = "<script>alert(1)</script> & <b data-text='x'>"
 STATE: dict[str, Any] = {
@@ -102,14 +99,14 @@ def test_follower_names_the_leader() -> None:
             {"unreached": [UNREACHABLE]},
             LEADER,
             "warn",
-            "10.0.0.3:9081 has been unreachable for 12 s: Connection refused",
+            "10.0.0.3:9081 for 12 s: Connection refused",
         ),
-        ({"disk_full": True}, LEADER, "bad", "The disk is full"),
+        ({"disk_full": True}, LEADER, "bad", "The disk of node 2 is full"),
         (
             {"unavailable": "its disk is full", "disk_full": True},
             "Node 2 is unavailable because its disk is full",
             "bad",
-            "The disk is full",
+            "The disk of node 2 is full",
         ),
         (
             {
@@ -120,23 +117,23 @@ def test_follower_names_the_leader() -> None:
             "warn",
             "Node 2 is loading a snapshot of 2 KiB from node 1",
         ),
-        ({"memory_full": True}, LEADER, "bad", "Memory is full"),
-        ({"idempotency_full": True}, LEADER, "bad", "idempotency results is full"),
+        ({"memory_full": True}, LEADER, "bad", "The memory of node 2 is full"),
+        ({"idempotency_full": True}, LEADER, "bad", "more idempotency results"),
         ({"recent_refusals": ["too_many_watches"]}, LEADER, "warn", "with too_many_watches"),
-        ({"recovering": True}, LEADER, "warn", "its vote does not count"),
+        ({"recovering": True}, LEADER, "warn", "its vote counts only if"),
         ({"disk": {**STATE["disk"], "busy_s": 3.0}}, LEADER, "warn", "has taken 3 s so far"),
-        ({"diverged": True}, "Node 2 must be replaced", "bad", "does not vote"),
+        ({"diverged": True}, "Node 2 must be replaced", "bad", "nor votes"),
         (
             {"tls": {**TLS, "expiring": [{"file": "n2.crt", "in_s": 86400}]}},
             LEADER,
             "warn",
-            "n2.crt expires in 24 h",
+            "n2.crt of node 2 expires in 24 h",
         ),
         (
             {"tls": {**TLS, "expiring": [{"file": "ca.crt", "in_s": -5}]}},
             LEADER,
             "warn",
-            "ca.crt has expired",
+            "ca.crt of node 2 has expired",
         ),
     ],
 )
@@ -149,8 +146,11 @@ def test_problem_is_shown(changes: dict[str, Any], verdict: str, mark: str, trou
 def test_page_without_a_leader_shows_the_required_quorum() -> None:
     members = [{**member, "connected": member["id"] == 2} for member in STATE["members"]]
     view = view_with(leader=0, members=members)
-    assert (view["verdict"], view["mark"]) == ("No leader is known", "bad")
-    assert "needs 2 of the 3 voters, and this node reaches 1" in view["standing"]
+    assert (view["verdict"], view["mark"]) == (
+        "Node 2 takes no writes, because it has no leader",
+        "bad",
+    )
+    assert "needs 2 of the 3 voters, and node 2 reaches 1; start" in view["troubles"][0]["trouble"]
     assert [row["link"] for row in view["members"]] == [
         "not connected",
         "this node",
@@ -162,6 +162,11 @@ def test_verdict_before_formation_and_during_shutdown() -> None:
     view = view_with(formed=False, leader=0)
     assert (view["verdict"], view["mark"]) == ("The cluster has not formed yet", "warn")
     assert build_view(STATE, History(), stopping=True)["verdict"] == "Node 2 is stopping"
+
+
+def test_learner_is_not_called_a_follower() -> None:
+    members = [each | {"role": "learner"} if each["id"] == 2 else each for each in STATE["members"]]
+    assert "a learner in term 7" in view_with(members=members)["standing"]
 
 
 def test_page_shows_cluster_name_and_security() -> None:
@@ -257,46 +262,6 @@ def test_initial_state_is_rendered_and_escaped(tmp_path: Path) -> None:
                 "/x",
             ):
                 assert (await get(port, path)).status == 404, path
-
-    run(main())
-
-
-async def stream(port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    reader, writer = await asyncio.open_connection("127.0.0.1", port)
-    writer.write(b"GET /page/live HTTP/1.1\r\nHost: x\r\n\r\n")
-    assert b" 200 " in await reader.readline()
-    return reader, writer
-
-
-@pytest.mark.long
-def test_viewers_do_not_block_health_checks_and_are_cleaned_up(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with served(tmp_path) as (engine, port):
-            viewers = [await stream(port) for _ in range(page.MAX_STREAMS)]
-            for reader, _ in viewers:
-                assert await reader.readuntil(b'"verdict":"Node 1 is the leader"')
-            one_more = await get(port, "/page/live")  # over the limit: one update and a retry delay
-            assert one_more.body.startswith(b"retry: 5000\nevent: pace\ndata: 5\n\ndata: {")
-            idle = [await asyncio.open_connection("127.0.0.1", port) for _ in range(CONNECTIONS)]
-            assert (await get(port, "/ready")).status == 200
-            # The stream is still open and delivers the next update.
-            assert await viewers[0][0].readuntil(b'"verdict":"Node 1 is the leader"')
-            for _, writer in (*idle, *viewers):
-                writer.close()
-            checks = engine._engine_thread._health_server
-            assert checks is not None
-            await until("all streams are closed", lambda: checks.health.page.open == 0)
-
-    run(main())
-
-
-def test_stream_ends_when_the_node_stops(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with served(tmp_path) as (_, port):
-            reader, writer = await stream(port)
-        with contextlib.suppress(ConnectionError):
-            await reader.read()
-        writer.close()
 
     run(main())
 

@@ -64,7 +64,7 @@ REQUESTS = {
     "abandoned range": left("http", "GET /kv?prefix=rows/"),
     "abandoned watch": left("http", "GET /watch?key=absent", reads=True),
     "abandoned command": left("http", "POST /machines/probe/refuse", json.dumps({"text": VALUE})),
-    "abandoned status page": left("health", "GET /page/live", reads=True),
+    "abandoned status page": left("health", "GET /page/live"),
     "abandoned etcd watch": left(
         "etcd", "POST /v3/watch", '{"create_request": {"key": "YQ=="}}', reads=True
     ),

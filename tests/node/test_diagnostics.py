@@ -223,3 +223,17 @@ def test_long_load_is_announced_before_it_begins(
     caplog.clear()
     dengine.open(tmp_path).close()
     assert caplog.messages[0].startswith(f"loading {tmp_path} (")
+
+
+def test_event_that_was_held_back_keeps_its_time(monkeypatch, caplog):
+    now = 1000.0
+    monkeypatch.setattr("time.time", lambda: now)
+    monkeypatch.setattr("time.monotonic", lambda: now)
+    monitor = Diagnostics()
+    for text in ("lost", "lost again", "other"):
+        monitor.report(logging.WARNING, text, text[0])
+        now += 1
+    now += 120
+    monitor.check(1.0, 0.0, "")
+    assert monitor.events == [(1000, "lost"), (1001, "lost again"), (1002, "other")]
+    assert caplog.messages[-1] == "lost again (122 s ago)"

@@ -37,7 +37,7 @@ def test_transfer_is_shown_and_nothing_advises_starting_over(tmp_path: Path) -> 
         for shown in (status(), status(3), status(leader)):
             assert len(re.findall(progress, shown)) == 1, shown
             assert "member replace" not in shown
-        assert re.search(rf"{leader} │ 28 │ 13 MiB │ [\d.]+ [MG]iB", status())
+        assert re.search(rf"{leader} │ \S+ │ 28 │ 13 MiB │ [\d.]+ [MG]iB", status())
         for node in (leader, 3):
             page = request(cluster.nodes[node].health, "GET", "/").body.decode()
             assert re.search(progress, page)

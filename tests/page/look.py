@@ -84,8 +84,8 @@ class Audit:
         cluster.kill(leader)
         cluster.kill(another)
         for tab in alone:
-            expect(tab.locator("h1")).to_have_text("No leader is known")
-            expect(tab.locator(".troubles li")).to_have_count(2)
+            expect(tab.locator("h1")).to_contain_text("takes no writes")
+            expect(tab.locator(".troubles li")).to_have_count(3)
         self.at("no-leader", alone)
         cluster.kill(one)
         for tab in alone:

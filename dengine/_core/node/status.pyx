@@ -10,7 +10,7 @@ from dengine._core.node.driver cimport Driver
 from dengine._core.raft.members cimport OTHER_SELF, PROMOTING, VOTER, VOTER_OLD, Members, is_joint
 from dengine._core.raft.messages cimport FOLLOWER, LEADER
 from dengine._core.raft.progress cimport SNAPSHOT
-from dengine._core.raft.quorum cimport is_voter
+from dengine._core.raft.quorum cimport has_slot, is_voter
 from dengine._core.raft.terms cimport Terms
 from dengine._core.raft.wire cimport PIECE
 from dengine._core.snapshot.file cimport SNAPSHOTS_KEPT
@@ -42,6 +42,8 @@ def report(Driver driver not None) -> dict:
         "term": core.raft.saved_term,           # an unsaved term could be lost in a restart
         "leader": core.raft.known_leader(),
         "commit": core.raft.commit,
+        "leader_commit": (core.raft.commit if core.raft.role == LEADER
+                          else core.raft.leader_commit),
         "applied": core.state.applied,
         "first": core.log.first(),
         "last": core.raft.last,
@@ -344,6 +346,7 @@ def members(Driver driver not None) -> list:
             "id": m.id[i], "address": m.address[i][:m.address_size[i]].decode(errors="replace"),
             "role": role_of(m.flags[i]), "promoting": bool(m.flags[i] & PROMOTING),
             "connected": own or (core.contacts[i].up and is_known),
+            "full": is_leader and has_slot(core.raft.full_slots, i),
             "match": core.raft.durable if own else core.raft.peers[i].match if is_leader else None})
     return sorted(out, key=lambda row: row["id"])
 

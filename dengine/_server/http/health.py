@@ -34,7 +34,7 @@ from dengine._server.http.handler import (
     problem_response,
 )
 from dengine._server.http.metrics import CONTENT_TYPE, Metrics, Requests, Status
-from dengine._server.http.page import Page
+from dengine._server.http.page import Page, with_sign_in
 from dengine._server.http.ranges import flag
 from dengine._server.http.routes import Respond, Routes, Table
 from dengine._server.http.tokens import Tokens
@@ -117,6 +117,8 @@ class Health:
         self.stopping = False  # if set, of the checks only /health returns 200
         self.page = Page(self.overview, lambda: self.stopping)
         table = protected(HEALTH, self.routes(), admission)
+        for path in ("/", "/page/live"):
+            table[path]["GET"] = with_sign_in(table[path]["GET"])
         self.server = HttpServer(
             None,
             find=partial(find, Routes(table, Problem.NO_CHECK, admission, self.audited)),
@@ -145,7 +147,7 @@ class Health:
         return {
             "/": {"GET": self.page.index},
             "/page/": {"GET": self.page.file},
-            "/page/live": {"GET": self.page.stream},
+            "/page/live": {"GET": self.page.update},
             "/primary": {"GET": lambda _: self.check_response(node.is_primary)},
             "/replica": {"GET": lambda _: self.check_response(node.is_replica)},
             "/ready": {"GET": lambda _: self.check_response(node.is_ready)},

@@ -263,7 +263,7 @@ def preload(options: Options) -> None:
     if options.health is not None:
         import_module("dengine._server.health_port")
         page = import_module("dengine._server.http.page")
-        for name in ("page.html", *page.FILES):
+        for name in ("page.html", "sign-in.html", *page.FILES):
             page.read(name)
 
 

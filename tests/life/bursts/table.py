@@ -197,7 +197,6 @@ def bursts() -> Iterator[Burst]:
                 route.line,
                 lambda d, n, path=path: (path, None),
                 HEALTH_CONNECTIONS if route.port == HEALTH else CONNECTIONS,
-                until_bytes=int(path == "/page/live"),
             )
         else:
             body = ETCD_BODIES[call := path.removeprefix("/v3/")]

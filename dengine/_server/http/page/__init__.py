@@ -6,17 +6,17 @@ only work is sampling the counters.
 
 from __future__ import annotations
 
-import asyncio
 import time
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import Callable
 from functools import cache
+from inspect import isawaitable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from dengine._core.http.response import Problem
-from dengine._server.http.handler import Request, Response
+from dengine._server.http.handler import Handler, Request, Response
 from dengine._server.http.page.template import View, render
 from dengine._server.http.page.view import History, build_view
 
@@ -32,9 +32,10 @@ HEADERS = {
     "X-Content-Type-Options": "nosniff",
     "Referrer-Policy": "no-referrer",
 }
-MAX_STREAMS = 16  # live pages at once; the other connections are left for health checks
-PERIOD_S = 1.0  # between updates
-POLL_S = 5  # polling interval for pages beyond MAX_STREAMS
+CACHE_S = 0.5
+UPDATE = "application/x-dengine-view"  # what page.js accepts
+HTML = "text/html; charset=utf-8"
+BASIC = 'Basic realm="dengine", charset="UTF-8"'
 
 
 class Page:
@@ -44,8 +45,7 @@ class Page:
         self.state = state
         self.stopping = stopping
         self.history = History()
-        self.open = 0  # number of open streams
-        self.newest = 0.0, b""  # (creation time, event), shared by all streams
+        self.newest = 0.0, b""  # (creation time, update), shared by all viewers
 
     def view(self) -> View:
         return build_view(self.state(), self.history, stopping=self.stopping())
@@ -53,7 +53,7 @@ class Page:
     def index(self, _: Request) -> Response:
         """Render the page with the current state."""
         page = render(read("page.html").decode(), self.view())
-        return Response(page.encode(), "text/html; charset=utf-8", headers=HEADERS)
+        return Response(page.encode(), HTML, headers=HEADERS)
 
     def file(self, request: Request) -> Response | Problem:
         """Serve one of the page's static files."""
@@ -62,37 +62,34 @@ class Page:
             return Problem.NO_CHECK
         return Response(read(name), f"{FILES[name]}; charset=utf-8", headers=HEADERS)
 
-    def stream(self, _: Request) -> Response:
-        """Stream the state every second as server-sent events. With too many viewers, send a single
-        event and let the browser reconnect later."""
-        if self.open >= MAX_STREAMS:
-            return Response(pace(POLL_S) + self.event(), "text/event-stream")
-        return Response(
-            self.events(), "text/event-stream", endless=True, headers={"X-Accel-Buffering": "no"}
-        )
-
-    async def events(self) -> AsyncGenerator[bytes, None]:
-        self.open += 1
-        try:
-            yield pace(PERIOD_S)
-            while True:
-                yield self.event()
-                await asyncio.sleep(PERIOD_S)
-        finally:
-            self.open -= 1
-
-    def event(self) -> bytes:
-        """Return the current state as an event, cached for half a period."""
-        created, event = self.newest
-        if time.monotonic() - created > PERIOD_S / 2:
-            event = b"data: %b\n\n" % msgspec.json.encode(self.view())
-            self.newest = time.monotonic(), event
-        return event
+    def update(self, _: Request) -> Response:
+        """Return the current view. The page polls, since a browser allows few streams per host."""
+        if time.monotonic() - self.newest[0] > CACHE_S:
+            self.newest = time.monotonic(), msgspec.json.encode(self.view())
+        return Response(self.newest[1], headers={"Cache-Control": "no-store"})
 
 
-def pace(seconds: float) -> bytes:
-    """Tell the browser its reconnect delay, and the page how often to expect updates."""
-    return b"retry: %d\nevent: pace\ndata: %d\n\n" % (seconds * 1000, seconds)
+def with_sign_in(protected: Handler) -> Handler:
+    """Turn the refusals of a page's route into what a browser needs.
+
+    A browser prompts for a 401 with Basic, which suits the page but not its updates. A token that
+    a node without a leader does not know gets a 401 too, or the browser would send it for ever.
+    """
+
+    async def handler(request: Request) -> Response | Problem:
+        response = protected(request)
+        response = await response if isawaitable(response) else response
+        if isinstance(response, Response) and response.status == 200:
+            return response
+        accepted = request.headers.get("accept", "")
+        if request.path == "/" and "text/html" in accepted:
+            headers = HEADERS | {"WWW-Authenticate": BASIC}
+            return Response(read("sign-in.html"), HTML, 401, "no_token", headers)
+        if accepted == UPDATE:
+            return Response(status=401, code="no_token", headers={"WWW-Authenticate": "Bearer"})
+        return response
+
+    return handler
 
 
 @cache

@@ -2,14 +2,14 @@
 // and each is inserted as text. See template.py for the data attributes.
 "use strict";
 
-const RETRY_MS = 5000;          // delay after an unusable response
+const PERIOD_MS = 1000;         // between updates
+const SLOW_MS = 5000;           // while the tab is hidden, and after a refusal
+const TIMEOUT_MS = 3000;        // since a connection can die without an error
 const $ = (id) => document.getElementById(id);
 
-let stream = null;
-let pace = 1;                   // seconds between updates
-let openedAt = 0;               // when the stream was requested
-let updatedAt = 0;              // when the last update arrived
+let updatedAt = Date.now();     // when the last update arrived
 let asOf = $("heard").textContent;
+let timer = null;               // null while a request is under way
 
 function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
@@ -40,51 +40,60 @@ function repeat(list, template, rows) {
   rows.forEach((row, i) => fill(list.children[i + 1], row));
 }
 
-function onUpdate(event) {
-  const view = JSON.parse(event.data);
+// Says whether the figures are current. Old ones stay on the page, and look old.
+function showLink(link, isOld) {
+  document.documentElement.classList.toggle("old", isOld);
+  setText($("link"), link);
+  const seconds = Math.round((Date.now() - updatedAt) / 1000);
+  setText($("heard"), isOld ? `last update ${seconds} s ago, at ${asOf}` : asOf);
+}
+
+function showFailure(link, headline, remedy) {
+  const standing = `${remedy} The figures below are from ${asOf}.`;
+  fill(document.querySelector(".verdict"), { mark: "bad", verdict: headline, standing, troubles: [] });
+  document.title = `${headline} – ${$("cluster").textContent}`;
+  showLink(link, true);
+}
+
+// Returns the delay until the next attempt.
+async function update() {
+  const response = await fetch(new URL("page/live", location.origin + location.pathname), {
+    headers: { Accept: "application/x-dengine-view" },
+    signal: AbortSignal.timeout(TIMEOUT_MS),
+  });
+  if (response.status === 401) {
+    showFailure("Signed out", "Your token is no longer valid", "Reload this page to sign in again.");
+    return SLOW_MS;
+  }
+  const view = await response.json();
+  if (!response.ok) throw new Error(response.statusText);
   if (view.version !== $("version").textContent) {     // another version may have another layout
-    stream.close();
-    setTimeout(() => location.reload(), RETRY_MS);
-    return;
+    location.reload();
+    return SLOW_MS;
   }
   updatedAt = Date.now();
   asOf = view.at;
   fill(document.documentElement, view);
-  showLink();
+  showLink("Live", false);
+  return PERIOD_MS;
 }
 
-// A connection can die without an error, so detect loss by the absence of updates.
-function showLink() {
-  const now = Date.now();
-  const lost = now - Math.max(updatedAt, openedAt) > (2 * pace + 1) * 1000;
-  document.documentElement.classList.toggle("lost", lost);
-  setText($("link"), lost ? "Connection lost" : updatedAt < openedAt ? "Connecting" : "Live");
-  setText($("heard"), !lost ? asOf
-    : `last update ${Math.round((now - (updatedAt || openedAt)) / 1000)} s ago, at ${asOf}`);
-}
-
-function connect() {
-  if (document.hidden) return;
-  if (stream) stream.close();
-  stream = new EventSource("page/live");
-  stream.addEventListener("pace", (event) => { pace = Number(event.data); });
-  stream.addEventListener("message", onUpdate);
-  stream.addEventListener("error", () => {
-    // The browser reconnects by itself unless the request was rejected.
-    if (stream.readyState === EventSource.CLOSED) setTimeout(connect, RETRY_MS);
+async function poll() {
+  timer = null;
+  const delay = await update().catch(() => {
+    const node = $("node").textContent.replace("node", "Node");
+    showFailure("Connection lost", `${node} does not answer`,
+      "Check that it is running, or open the page of another node.");
+    return PERIOD_MS;
   });
+  timer = setTimeout(poll, document.hidden ? SLOW_MS : delay);
 }
 
-function start() {
-  openedAt = Date.now();
-  connect();
-  showLink();
-}
-
-// Close the stream while the page is hidden, to spare the node.
+// A browser may hold back the timers of a hidden tab for a long time.
 document.addEventListener("visibilitychange", () => {
-  if (document.hidden) stream.close();
-  else start();
+  if (document.hidden || timer === null) return;
+  if (Date.now() - updatedAt > SLOW_MS + TIMEOUT_MS) showLink("Connecting", true);
+  clearTimeout(timer);
+  poll();
 });
-setInterval(() => document.hidden || showLink(), 1000);
-start();
+poll();

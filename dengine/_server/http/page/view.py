@@ -11,7 +11,8 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import TYPE_CHECKING, NamedTuple
 
-from dengine._model.status_text import describe_memory, describe_transfer, number, size
+from dengine._model.status_text import describe_memory, describe_transfer, number, size, span
+from dengine._model.verdict import cluster_commit, is_catching_up, role_of, verdict_of, voters_of
 
 if TYPE_CHECKING:
     from dengine._model.node_status import AdminStatus, Histogram, MemberStatus, NodeStatus
@@ -21,7 +22,6 @@ SAMPLE_S = 2.0  # between samples
 HISTORY_S = 300.0  # period covered by the charts and latencies
 WINDOW_S = 4.0  # minimum period for the current rate
 WIDTH, HEIGHT = 300, 60  # a chart's viewBox in page.html
-SLOW_S = 1.0  # an fsync that takes longer produces a warning
 EVENTS = 12  # recent events shown; /admin/status has more
 UNKNOWN = "–"
 LATENCIES = {"put": "write", "read": "read", "sync": "log fsync", "apply": "apply"}
@@ -31,7 +31,7 @@ class Sample(NamedTuple):
     """The parts of a state that later states are compared with."""
 
     at: float  # monotonic
-    commit: int
+    commit: int | None  # of the cluster
     counters: dict[str, int]
     latency: dict[str, Histogram]
 
@@ -43,7 +43,10 @@ class History:
         self.samples: deque[Sample] = deque(maxlen=int(HISTORY_S / SAMPLE_S) + 1)
 
     def add(self, state: NodeStatus) -> None:
-        self.samples.append(take_sample(state))
+        sample = take_sample(state)
+        if self.samples and sample.at - self.samples[-1].at > 1.5 * SAMPLE_S:
+            sample = sample._replace(commit=None)  # after a pause, the node has yet to hear of it
+        self.samples.append(sample)
 
     def until(self, state: NodeStatus) -> list[Sample]:
         """Return the samples to display, oldest first, ending with one of this state."""
@@ -55,14 +58,18 @@ class History:
 
 
 def take_sample(state: NodeStatus) -> Sample:
-    return Sample(time.monotonic(), state["commit"], state["counters"], state.get("latency", {}))
+    latency = state.get("latency", {})
+    return Sample(time.monotonic(), cluster_commit(state), state["counters"], latency)
 
 
 def build_view(state: AdminStatus, history: History, *, stopping: bool = False) -> View:
     """Return the values of all placeholders for this state."""
     samples = history.until(state)
-    verdict, mark = headline(state, stopping)
-    troubles = list(warnings_of(state))
+    mark, headline, troubles = verdict_of(state)
+    if stopping:
+        mark, headline = "warn", f"node {state['node_id']} is stopping"
+    verdict = capitalized(headline or f"node {state['leader']} is the leader")
+    troubles += [f"node {t['to']} {describe_transfer(t)}" for t in state["snapshot_transfers"]]
     return {
         "title": f"{verdict} – node {state['node_id']} of {state['cluster_name']}",
         "name": state["cluster_name"],
@@ -70,8 +77,8 @@ def build_view(state: AdminStatus, history: History, *, stopping: bool = False) 
         "node": f"node {state['node_id']}",
         "verdict": verdict,
         "standing": describe_role(state),
-        "mark": "warn" if mark == "good" and troubles else mark,
-        "troubles": [{"trouble": trouble} for trouble in troubles],
+        "mark": mark,
+        "troubles": [{"trouble": f"{capitalized(trouble)}."} for trouble in troubles],
         "lag": number(state["commit"] - state["applied"]),
         **throughput_of(samples),
         **latencies_of(samples),
@@ -88,54 +95,28 @@ def build_view(state: AdminStatus, history: History, *, stopping: bool = False) 
     }
 
 
-# ---------------------------------------------------------------------------- headline and warnings
-def headline(state: AdminStatus, stopping: bool) -> tuple[str, str]:
-    """Return the page's headline and its severity."""
-    node, leader = state["node_id"], state["leader"]
-    if stopping:
-        return f"Node {node} is stopping", "warn"
-    if is_joining(state):
-        return f"Node {node} is catching up", "warn"
-    if not state["formed"]:
-        return "The cluster has not formed yet", "warn"
-    if state["diverged"]:
-        return f"Node {node} must be replaced", "bad"
-    if not leader:
-        return "No leader is known", "bad"
-    if state["unavailable"]:
-        return f"Node {node} is unavailable because {state['unavailable']}", "bad"
-    is_full = state["disk_full"] or state["memory_full"] or state["idempotency_full"]
-    mark = "bad" if is_full else "warn" if state["recent_refusals"] else "good"
-    return f"Node {leader} is the leader", mark
-
-
-def is_joining(state: AdminStatus) -> bool:
-    """Return whether the node has no data yet, but a leader has begun to send it."""
-    return not state["formed"] and bool(state["leader"] or state["snapshot_transfers"])
-
-
+# --------------------------------------------------------------------------- the node and its peers
 def describe_role(state: AdminStatus) -> str:
     """Describe this node's role and connectivity."""
-    node = f"This page is from node {state['node_id']}"
-    term = state["term"]
-    members = state["members"]
-    voters = [member for member in members if member["role"] != "learner"]
-    reached = sum(member["connected"] for member in voters)
-    if is_joining(state):
-        return f"{node}, which is getting its data from the leader. Leave it running."
+    id, term, members = state["node_id"], state["term"], state["members"]
+    node = f"This page is from node {id}"
     if not state["formed"]:
+        if is_catching_up(state):
+            return f"{node}, which is getting its data from the leader. Leave it running."
+        if role_of(state) == "learner":
+            return (
+                f"{node}. Run `dengine member add {id} HOST:PORT --promote`, or if it is a member "
+                f"that has lost its data, `dengine member replace {id}`."
+            )
+        voters = voters_of(state)
         return (
             f"{node}. The cluster forms once all initial members are connected; "
-            f"{reached} of {len(voters)} are."
+            f"{sum(each['connected'] for each in voters)} of {len(voters)} are."
         )
     if len(members) == 1:
         return f"{node}, a single-node cluster."
     if not state["leader"]:
-        return (
-            f"{node}, in term {term}. An election needs {len(voters) // 2 + 1} of the "
-            f"{len(voters)} voters, and this node reaches {reached}, including itself. Writes "
-            "need a leader."
-        )
+        return f"{node}, in term {term}. If only this node is cut off, the others still serve."
     unreachable = sum(not member["connected"] for member in members)
     others = (
         f"All {len(members)} members are connected."
@@ -143,52 +124,8 @@ def describe_role(state: AdminStatus) -> str:
         else f"{unreachable} of {len(members)} members {'is' if unreachable == 1 else 'are'} not "
         "connected."
     )
-    role = "the leader of" if state["leader"] == state["node_id"] else "a follower in"
-    return f"{node}, {role} term {term}. {others}"
-
-
-def warnings_of(state: AdminStatus) -> Iterator[str]:
-    """Yield warnings for the operator, most severe first."""
-    disk = state["disk"]
-    if state["diverged"]:
-        yield (
-            "This node's log has diverged from the leader's. The node does not acknowledge "
-            "writes and does not vote."
-        )
-    if state["disk_full"]:
-        yield (
-            "The disk is full: there is no space for the next log segment, so writes are "
-            f"rejected. Free space: {size(disk['free_bytes'])}."
-        )
-    if state["memory_full"]:
-        yield "Memory is full: new data is rejected unless a majority of the nodes has room."
-    if state["idempotency_full"]:
-        yield "The table of idempotency results is full: writes with a new key are rejected."
-    if codes := state["recent_refusals"]:
-        yield (
-            f"In the last minute, this node has refused requests with {', '.join(codes)}. Its log "
-            "names the clients."
-        )
-    if disk["busy_s"] > SLOW_S:
-        yield (
-            f"The disk is slow: an fsync has taken {disk['busy_s']:.0f} s so far. This node "
-            "cannot acknowledge writes until it completes."
-        )
-    if state["recovering"]:
-        yield (
-            "This node is recovering: it may have lost entries that it acknowledged, so its "
-            "vote does not count until it has caught up."
-        )
-    for transfer in state["snapshot_transfers"]:
-        yield f"Node {transfer['to']} {describe_transfer(transfer)}."
-    for each in state["tls"]["expiring"] if state["tls"] else ():
-        when = f"expires in {span(each['in_s'])}" if each["in_s"] > 0 else "has expired"
-        yield f"The certificate in {each['file']} {when}. Renew it; no restart is needed."
-    for other in state["unreached"]:
-        yield (
-            f"Node {other['id']} at {other['address']} has been unreachable for "
-            f"{span(other['for_s'])}: {other['why']}."
-        )
+    role = "a learner in" if role_of(state) == "learner" else "a follower in"
+    return f"{node}, {'the leader of' if state['leader'] == id else role} term {term}. {others}"
 
 
 def security_of(state: AdminStatus) -> str:
@@ -206,7 +143,8 @@ def members_of(state: AdminStatus) -> View:
     for member in state["members"]:
         node = member["id"]
         role = "leader" if node == state["leader"] else member["role"]
-        match = member["match"]
+        # A new leader starts from 0 with a member that has not answered it.
+        match = member["match"] if member["match"] or member["connected"] else None
         rows.append(
             {
                 "id": str(node),
@@ -251,7 +189,7 @@ def disk_of(state: AdminStatus, now: Sample, before: Sample | None) -> View:
             UNKNOWN if before is None else f"{number(syncs / (now.at - before.at))} per second",
         ),
         ("mean fsync", duration(took / syncs / 1e6) if syncs else "no fsyncs"),
-        ("longest fsync", duration(now.counters["longest_sync_us"] / 1e6)),
+        ("longest fsync since the start", duration(now.counters["longest_sync_us"] / 1e6)),
     ]
     return {
         "free": size(disk["free_bytes"]),
@@ -267,15 +205,18 @@ def throughput_of(samples: list[Sample]) -> View:
     before = next(
         (sample for sample in reversed(samples) if now.at - sample.at >= WINDOW_S), samples[0]
     )
-    top = max(rates, default=0)
+    top = max(filter(None, rates), default=0)
+    current = rate(before, now) if rates else None
     return {
-        "rate": number(rate(before, now)) if rates else UNKNOWN,
+        "rate": UNKNOWN if current is None else number(current),
         "rate_line": line(samples, rates, top),
         "rate_top": number(top),
     }
 
 
-def rate(before: Sample, after: Sample) -> float:
+def rate(before: Sample, after: Sample) -> float | None:
+    if before.commit is None or after.commit is None:
+        return None
     return max(0, after.commit - before.commit) / (after.at - before.at)
 
 
@@ -383,13 +324,8 @@ def duration(seconds: float) -> str:
     return f"{value:.0f} {unit}" if value >= 10 else f"{value:.2g} {unit}"
 
 
-def span(seconds: float) -> str:
-    """Format a longer period in seconds, minutes, hours or days."""
-    if seconds < 120:
-        return f"{seconds:.0f} s"
-    if seconds < 7200:
-        return f"{seconds / 60:.0f} min"
-    return f"{seconds / 3600:.0f} h" if seconds < 172_800 else f"{seconds / 86400:.0f} days"
+def capitalized(text: str) -> str:
+    return text[:1].upper() + text[1:]
 
 
 def clock(at: float) -> str:
