@@ -1,5 +1,7 @@
 """The cache backends honour their frameworks' settings, or name those that they do not."""
 
+from importlib.metadata import version
+
 import pytest
 from flask import Flask
 from flask_caching import Cache as FlaskCache
@@ -34,13 +36,14 @@ def flask_cache(kind, url, **config):
 @pytest.mark.parametrize("kind", [flask_caching.DengineCache, Derived])
 def test_each_flask_key_prefix_is_a_separate_cache(url, kind):
     shop, blog = (flask_cache(kind, url, CACHE_KEY_PREFIX=name) for name in ("shop", "blog"))
-    flask_cache(cachelib.DengineCache, url).set("home", "default")
+    cachelib.DengineCache(url).set("home", "default")
     shop.set("home", "shop")
     assert blog.get("home") is None
     blog.clear()
     assert (shop.get("home"), flask_cache(kind, url).get("home")) == ("shop", "default")
 
 
+@pytest.mark.skipif(version("flask-caching") < "2.5", reason="it takes no class of cachelib")
 def test_settings_without_an_effect_are_named(caplog):
     warn_once.cache_clear()
     flask_cache(cachelib.DengineCache, "data")
