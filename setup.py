@@ -6,7 +6,7 @@ DENGINE_BUILD=asan      AddressSanitizer and UBSan, without the debug checks tha
                         findings; needs libasan preloaded, as `make sanitize` does
 DENGINE_BUILD=tsan      ThreadSanitizer, likewise
 DENGINE_TESTS=1         also build the compiled test modules, or only some: "sim/store sanitize/*"
-DENGINE_MODULES="…"     build only these core modules: "disk/* raft/wire"
+DENGINE_MODULES="…"     compile only these core modules, and link the others' objects as they are
 DENGINE_ANNOTATE=1      also write Cython's HTML annotation of each module
 
 Each flavour is built incrementally in build/<flavour>. `python setup.py build_ext --inplace` copies
@@ -38,6 +38,7 @@ from Cython.Build import cythonize
 from setuptools import Extension, setup
 from setuptools.command.build import build
 from setuptools.command.build_ext import build_ext
+from setuptools.modified import newer_group
 
 gc.set_threshold(200_000)  # Cython creates little garbage; this saves a fifth of its time
 
@@ -101,6 +102,7 @@ COLD = set(
 )
 # Cython's support code is compiled once, into this module, instead of into every module.
 RUNTIME = "dengine._core.base.cython_runtime"
+LIBRARY = "dengine._core.library"  # has all modules but HTTP2; see dengine/_core/__init__.py
 HTTP2 = Path("dengine/_core/http/http2.pyx")  # optional: it needs the headers of libnghttp2
 LINUX_ONLY = Path("dengine/_core/base/linux.pyx")
 if FLAVOUR not in COMPILE:
@@ -211,8 +213,18 @@ def has_nghttp2() -> bool:
         )
 
 
-def extensions() -> list[Extension]:
-    sources = named("dengine/_core", MODULES) + named("tests", TESTS)
+def is_in_library(extension: Extension) -> bool:
+    return extension.name.startswith("dengine.") and not extension.name.endswith(HTTP2.stem)
+
+
+def entry_point(source: Path) -> list[tuple[str, str]]:
+    """Return the macro that renames it, since several modules of the library have one name."""
+    macro = f"PyInit_{source.stem}", f"PyInit_{source.parent.name}__{source.stem}"
+    return [macro] if source.parts[0] == "dengine" and source != HTTP2 else []
+
+
+def extensions(modules: list[str] = MODULES) -> list[Extension]:
+    sources = named("dengine/_core", modules) + named("tests", TESTS)
     if HTTP2 in sources and not has_nghttp2():
         sources.remove(HTTP2)
     if LINUX_ONLY in sources and not LINUX:
@@ -227,7 +239,7 @@ def extensions() -> list[Extension]:
             extra_compile_args=WARNINGS + options(source),
             extra_link_args=["-pthread", *SANITIZE],
             libraries=["nghttp2"] if source == HTTP2 else [],
-            define_macros=MACROS,
+            define_macros=MACROS + entry_point(source),
             depends=[*map(str, Path("dengine/_core").glob("*/*.h")), "setup.py"],
         )
         for source in sources
@@ -323,6 +335,7 @@ class BuildInParallel(build_ext):
 
     def translate_and_compile(self, c_directory: Path) -> None:
         self.drop_stale()
+        self.c_directory = c_directory
         waiting = extensions()
         # The runtime comes first and alone. That loads Cython, whose memory `jobs` must know of.
         sources = self.translate([waiting.pop()], c_directory, 0)
@@ -365,10 +378,38 @@ class BuildInParallel(build_ext):
 
     def compile_if_stale(self, extension: Extension) -> bool:
         """Build the extension. Return False if it was up to date."""
+        if is_in_library(extension):
+            inputs = extension.sources + extension.depends
+            if is_stale := self.force or newer_group(inputs, self.object_of(extension)):
+                self.compiler.compile(
+                    extension.sources,
+                    self.build_temp,
+                    extension.define_macros,
+                    extension.include_dirs,
+                    extra_postargs=extension.extra_compile_args,
+                )
+            return is_stale
         built = Path(self.get_ext_fullpath(extension.name))
         before = built.exists() and built.stat().st_mtime_ns
         self.build_extension(extension)
         return built.stat().st_mtime_ns != before
+
+    def object_of(self, extension: Extension) -> str:
+        source = self.c_directory / f"{extension.name.replace('.', os.sep)}.c"
+        return self.compiler.object_filenames([str(source)], output_dir=self.build_temp)[0]
+
+    def link_library(self) -> Extension:
+        objects = [*map(self.object_of, filter(is_in_library, extensions(["*/*"])))]
+        library = Extension(
+            LIBRARY,
+            [],
+            extra_objects=objects,
+            depends=objects,
+            extra_link_args=["-pthread", *SANITIZE],
+        )
+        library._needs_stub = False  # setuptools sets this for the extensions that it was given
+        self.build_extension(library)
+        return library
 
     def build_extensions(self) -> None:
         with ThreadPoolExecutor(jobs()) as pool:
@@ -379,6 +420,9 @@ class BuildInParallel(build_ext):
                 if future.result():
                     line = f"[{done}/{len(work)}] {work[future].name} ({FLAVOUR})"
                     print(line, file=sys.stderr, flush=True)
+        self.extensions = [each for each in self.extensions if not is_in_library(each)]
+        if MODULES:
+            self.extensions.append(self.link_library())
 
 
 if __name__ == "__main__":  # Cython's worker processes may import this file

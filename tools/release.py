@@ -28,8 +28,9 @@ NOT_PACKED = re.compile(
 )
 GENERATED = re.compile(
     r"PKG-INFO$|setup\.cfg$|dengine\.egg-info/|dengine-[^/]+\.dist-info/"
-    r"|dengine\.libs/libnghttp2|dengine/_core/base/cython_runtime\.so$"
+    r"|dengine\.libs/libnghttp2|dengine/_core/http/http2\.so$"
 )
+LIBRARY = "dengine/_core/library.so"
 # The Python and glibc (2.36) versions of the Debian release in tools/guest.
 IMAGE_PYTHON = "cp311"
 IMAGE_GLIBC = 36
@@ -74,7 +75,8 @@ def faults_of_packages(root: Path) -> Iterator[str]:
     with tarfile.open(sdist) as tar:
         held = {member.name.partition("/")[2] for member in tar if member.isfile()}
     yield from differences(sdist, held, {path for path in tracked if not NOT_PACKED.match(path)})
-    installed = {re.sub(r"\.pyx$", ".so", path) for path in tracked if path.startswith("dengine/")}
+    installed = {path for path in tracked if path.startswith("dengine/")}
+    installed = {LIBRARY if path.endswith(".pyx") else path for path in installed}
     for wheel in (*wheels, clients):
         with zipfile.ZipFile(wheel) as archive:
             held = {

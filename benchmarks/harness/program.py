@@ -48,7 +48,7 @@ def add_against(parser: argparse.ArgumentParser) -> None:
     """Add --against, which names another version of dengine."""
 
     def checkout(text: str) -> Path:
-        if not any(Path(text).glob("dengine/_core/*/*.so")):
+        if not any(Path(text).glob("dengine/_core/**/*.so")):
             raise argparse.ArgumentTypeError(f"{text} contains no built dengine")
         return Path(text).resolve()
 

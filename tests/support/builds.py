@@ -67,7 +67,7 @@ def copy_sources(tree: Path, bugs: bool = False) -> None:
 
 def copy_modules(tree: Path) -> None:
     """Copy the checkout's compiled modules to `tree`."""
-    for module in [*(ROOT / plant.CORE).glob("*/*.so"), *ROOT.glob("tests/*/*.so")]:
+    for module in [*(ROOT / plant.CORE).rglob("*.so"), *ROOT.glob("tests/*/*.so")]:
         shutil.copy2(module, tree / module.relative_to(ROOT))
 
 
@@ -80,6 +80,11 @@ def build(tree: Path, flavour: str, modules: str = "1", only: str = "") -> None:
     env = {**os.environ, "DENGINE_BUILD": flavour, "DENGINE_TESTS": modules}
     if only:
         env["DENGINE_MODULES"] = only
+        for made in (ROOT / "build/release/temp").rglob("*.o"):
+            target = tree / "build" / flavour / made.relative_to(ROOT / "build/release")
+            if not target.exists():
+                target.parent.mkdir(parents=True, exist_ok=True)
+                os.utime(shutil.copy(made, target), (0, 0))  # outdated, in case it is selected
         copy_modules(tree)
     subprocess.run(
         [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"],
