@@ -194,7 +194,9 @@ class Runner(MachineSet):
 
         Either the program lacks it, or it raises here although the log records it as successful.
         """
-        first = next(iter(self.undecided), 0)
+        if not self.undecided:
+            return 0
+        first = next(iter(self.undecided))
         confirmed = self.verdicts.confirmed
         if first == self.missing:  # it can have no outcome here, so it blocks as soon as it is next
             return first if first <= confirmed + 1 else 0
@@ -382,9 +384,9 @@ class Runner(MachineSet):
             return
         # If it can, it first runs the commands, as they continue the search for the cause.
         reached = self.verdicts.read if self.stuck else self.number
-        if received.sender == 0 and received.number > self.durable:
+        if received.sender == 0:
             self.verdicts.received = None
-            if self.peers():  # it is that of the single node which this one has joined
+            if received.number > self.durable and self.peers():  # of the node that this one joined
                 adopt(received, machine_log)
                 self.durable = received.number
                 self.restart(machine_log)

@@ -156,10 +156,14 @@ class Verdicts:
 
 
 def outcomes_record(first: int, last: int, raised: dict[int, Raised]) -> bytes:
-    found = {number: each for number, each in raised.items() if number <= last}
-    refused = [number for number, each in found.items() if each is Raised.REFUSED]
-    failed = [number for number, each in found.items() if each is not Raised.REFUSED]
-    marks = [-number for number in failed if found[number] is Raised.UNDONE]
+    refused: list[int] = []
+    failed: list[int] = []
+    marks: list[int] = []
+    for number, each in raised.items():
+        if number <= last:
+            (refused if each is Raised.REFUSED else failed).append(number)
+            if each is Raised.UNDONE:
+                marks.append(-number)
     args = ENCODER.encode((first, last, refused, failed + marks))
     return build_command(OUTCOMES, args, settled=0)
 
