@@ -70,15 +70,15 @@ class Transactions:
             consistency = USUAL_QUERIES.get(request.query) or parse_query(request.query)
             # A batch is decoded faster, and the trip to a thread would take half as long again.
             if len(request.body) <= INLINE_BYTES * (4 if request.body.startswith(PUTS) else 1):
-                then, otherwise, command = self.parse(request)
+                then, otherwise, command, deletes = self.parse(request)
             else:
-                then, otherwise, command = await asyncio.to_thread(self.parse, request)
+                then, otherwise, command, deletes = await asyncio.to_thread(self.parse, request)
             if is_read_only(command):
                 idempotency_key(request)  # a retry reads again, but the key must be valid
                 result = await gate.evaluate(self.engine, consistency, command)
             else:
                 result = await commit(self.engine, request, command)
-                if b'"delete' in request.body:
+                if deletes:
                     note_deletions(then if result.succeeded else otherwise, result.results)
         except Error as error:
             if isinstance(error, TooLargeError) and error.outcome not in OUTCOMES:
@@ -91,12 +91,13 @@ class Transactions:
             calls=as_gets(result) if "dengine-combined" in request.headers else {},
         )
 
-    def parse(self, request: Request) -> tuple[Operations, Operations, bytes]:
-        """Validate and authorize the transaction. Return its two branches and its command."""
+    def parse(self, request: Request) -> tuple[Operations, Operations, bytes, bool]:
+        """Validate and authorize it. Return its branches, its command and whether it may delete."""
+        deletes = False
         try:
             if (parts := read_puts(body := without_bom(request.body))) is None:
                 check_json_size(body)
-                parts = read_txn(body)
+                parts, deletes = read_txn(body), b'"delete' in body
             compare, then, otherwise = parts
         except (ValueError, RecursionError) as error:
             raise RequestError(
@@ -106,7 +107,7 @@ class Transactions:
         command = build_txn(compare, then, otherwise)
         authorize_txn(request.caller, compare, then, otherwise)
         check_puts(command, self.limits.key_bytes, self.limits.value_bytes)
-        return then, otherwise, command
+        return then, otherwise, command, deletes
 
 
 class Deletions:
