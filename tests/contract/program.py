@@ -27,6 +27,7 @@ def use(db: dengine.Database) -> None:
     print(assert_type(db.transact(lambda t: t["p/a"] + t["p/b"]), bytes))
     with db.lease() as lease, db.lock("p/lock") as lock:
         db.put("p/c", "3", lease=lease, fence=lock)
+        print(db.holder("p/lock") is not None, db.holder("p/free"))
         print(lease.keys(), db.delete("p/c", fence=lock.fence))
     with db.mirror("p/") as mirror:
         print(dict(mirror))

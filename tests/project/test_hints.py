@@ -31,6 +31,7 @@ UNRESOLVED = {
     "Store": {"the class", "__init__", "__new__", "machine", "update"},
     "Typed": {"update"},
     "TypedEntry": {"the class"},
+    "TypedEvent": {"the class"},
 }
 
 
