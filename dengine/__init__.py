@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from dengine._machines.base import Machine, command, query
     from dengine._model.outcomes import Outcome
     from dengine._model.types import Change, Consistency, Entry, Event, Item, Page
+    from dengine._preload import preload
     from dengine._recipes.async_leases import AsyncLease
     from dengine._recipes.async_locks import AsyncLock
     from dengine._recipes.interfaces import (
@@ -64,6 +65,7 @@ else:
         ),
         "_model.outcomes": ("Outcome",),
         "_model.types": ("Change", "Consistency", "Entry", "Event", "Item", "Page"),
+        "_preload": ("preload",),
         "_recipes.async_leases": ("AsyncLease",),
         "_recipes.async_locks": ("AsyncLock",),
         "_recipes.leases": ("Lease",),
@@ -87,16 +89,15 @@ else:
     _SUBMODULES = {"_core", "config", "engine", "store"}
 
     def __getattr__(name):
-        from importlib import import_module
-
+        from dengine._later import load
         from dengine._model import without_core
 
         if name in _MODULE_OF:
             missing = _MODULE_OF[name] in ("engine", "store") and not without_core.has_core()
-            module = without_core if missing else import_module(f"dengine.{_MODULE_OF[name]}")
+            module = without_core if missing else load(f"dengine.{_MODULE_OF[name]}")
             found = getattr(module, "open_store" if name == "open" else name)
         elif name in _SUBMODULES and without_core.has_core():
-            found = import_module(f"dengine.{name}")
+            found = load(f"dengine.{name}")
         else:
             raise AttributeError(f"module 'dengine' has no attribute {name!r}")
         globals()[name] = found
@@ -157,5 +158,6 @@ __all__ = [
     "connect_async",
     "errors",
     "open",
+    "preload",
     "query",
 ]

@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
-from urllib.parse import parse_qsl, unquote
 
+from dengine import _later as later
+from dengine._model.names import SOCKET_FILE
 from dengine._model.without_core import require_core
 from dengine.errors import ConfigError
 
@@ -23,7 +25,7 @@ FORMS = (
     "use a path such as ./data, file:./data, file:///var/lib/app?strategy=MemFirst, "
     "unix:SOCKET, or http://HOST:PORT or https://HOST:PORT with commas between several nodes"
 )
-SCHEME = re.compile(r"(?P<scheme>[A-Za-z][A-Za-z0-9+.-]*):(?P<rest>.*)", re.DOTALL)
+SCHEME = r"(?s)(?P<scheme>[A-Za-z][A-Za-z0-9+.-]*):(?P<rest>.*)"
 BOOLEANS = {"true": True, "false": False}
 DIRECTORY_OPTIONS: dict[str, Parser] = {
     "strategy": {"DiskFirst": "DiskFirst", "MemFirst": "MemFirst"}.__getitem__,
@@ -66,9 +68,8 @@ def connect(url: Url) -> Store | Client:
 
         return Client(endpoints, **options)
     require_core(f"a local store ({directory})")
-    from dengine._shared.launch import early_helper
-
-    with early_helper(directory):
+    is_open = os.path.exists(os.path.join(os.fsdecode(directory), SOCKET_FILE))
+    with nullcontext() if is_open else later.launch.early_helper(directory):
         from dengine.store import open_store  # lazy, so that a client never loads the engine
 
         return open_store(directory, shared=True, **options)
@@ -106,9 +107,9 @@ def parse(url: Url) -> Target:
     if not isinstance(url, str) or not url.strip() or url != url.strip():
         shown = re.sub(r"//.*@", "//…@", repr(url))  # it may have a password
         raise ConfigError(f"{shown} is not a URL; {FORMS}")
-    if os.path.splitdrive(url)[0]:  # C: is not a scheme on Windows
+    if ":" not in url or os.path.splitdrive(url)[0]:  # C: is not a scheme on Windows
         return Target(url, [], {})
-    if (match := SCHEME.fullmatch(url)) is None:
+    if (match := re.fullmatch(SCHEME, url)) is None:
         if re.match(r"[^/]*:(\d+(,|$)|//)", url):
             raise ConfigError(f"the URL has no valid scheme; {FORMS}")
         return Target(url, [], {})
@@ -118,7 +119,7 @@ def parse(url: Url) -> Target:
         path = re.sub(r"^//(localhost)?(?=/)", "", rest)
         if not path or path.startswith("//"):
             raise ConfigError(f"{url!r} names no local directory; {FORMS}")
-        return Target(unquote(path), [], options_in(query, DIRECTORY_OPTIONS))
+        return Target(later.urls.unquote(path), [], options_in(query, DIRECTORY_OPTIONS))
     if scheme == "unix":
         return Target("", [f"unix:{rest}"], options_in(query, CLIENT_OPTIONS))
     if scheme not in ("http", "https"):  # the rest is not shown, as it may contain a password
@@ -135,7 +136,7 @@ def parse(url: Url) -> Target:
 
 def options_in(query: str, parsers: dict[str, Parser]) -> dict[str, object]:
     options = {}
-    for name, text in parse_qsl(query, keep_blank_values=True):
+    for name, text in later.urls.parse_qsl(query, keep_blank_values=True):
         try:
             options[name] = parsers[name](text)
         except (KeyError, ValueError):

@@ -36,6 +36,7 @@ WIDTH = 100
 START_TIMEOUT_S = 60
 # Annotations that name private classes and aliases, and how to show them. Applied in order.
 PUBLIC_TYPES = {
+    r"\blater\.\w+\.": "",
     r"\b_(?=[A-Z])|\bconfiguration\.": "",
     r"str \| bytes \| os\.PathLike\[str\] \| os\.PathLike\[bytes\]|\bFile\b": "StrPath",
 }

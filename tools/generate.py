@@ -11,6 +11,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from textwrap import fill
 
 ROOT = Path(__file__).resolve().parents[1]
 API = "dengine/_api/_async.py"
@@ -34,7 +35,7 @@ SOURCES = {  # with further replacements, which are applied first
         r"import asyncio.*": "import time",
         r"asyncio\.sleep": "time.sleep",
         r"-> type\[M\]": "-> M",
-        r", AsyncLeaseBackend\n": "\nfrom dengine._api.mapping import DictOperations\n",
+        r".* import AsyncLeaseBackend": "from dengine._api.mapping import DictOperations",
         r"AsyncLeaseBackend": "DictOperations",
     },
     "_recipes/async_lease_requests.py": {},
@@ -122,6 +123,29 @@ def stub() -> str:
     return code
 
 
+def default_settings() -> str:
+    """Return a module with the defaults of the schema, as a shared store sends them."""
+    from dengine._shared.options import options_of  # the other files need no working package
+    from dengine.config import single
+
+    disk, memory = (
+        options_of(single(".", strategy=each), True, None).settings
+        for each in ("DiskFirst", "MemFirst")
+    )
+    tables = {"SETTINGS": disk, "MEM_FIRST": memory["raft"]["persistence"]}
+    lines = [
+        fill(
+            f"{name}: dict[str, Any] = {table!r}".replace(": ", ":\0"),
+            100,
+            subsequent_indent="    ",
+        )
+        for name, table in tables.items()
+    ]
+    code = "\n".join(lines).replace("\0", " ").replace("'", '"')
+    notice = NOTICE.format("dengine/config/_schema.py")
+    return f'"""{notice}"""\n\nfrom typing import Any\n\n# fmt: off\n{code}\n'
+
+
 def formatted(path: str, code: str) -> str:
     """Remove unused imports, sort the others, and format the code."""
     for command in ("check --fix-only --unsafe-fixes --select F401,I,RET504", "format"):
@@ -134,6 +158,7 @@ def main(check: bool) -> None:
     files = {twin_of(source): blocking(source) for source in SOURCES}
     files |= {"dengine/client/_coroutines.py": coroutines(), STUB: stub()}
     files = {path: formatted(path, code) for path, code in files.items()}
+    files["dengine/_model/default_settings.py"] = default_settings()
     for name in ("nginx.conf", "haproxy.cfg"):  # a Windows checkout has no symbolic links
         files[f"config/{name}"] = (ROOT / "dengine/deploy" / name).read_text()
     for path, code in files.items():

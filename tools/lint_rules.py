@@ -32,7 +32,8 @@ CORE_LAYERS = [
 ]
 # The packages of dengine. Each may import only from the lines above its own.
 LAYERS = """
-    _pyinstaller errors version
+    errors version
+    _later
     _model _system
     _values
     _core config
@@ -44,9 +45,9 @@ LAYERS = """
     _shared
     _server client
     engine store
-    _connect
+    _connect _preload
     __init__ deploy
-    cli contrib
+    _pyinstaller cli contrib
     __main__
 """
 HEIGHT = {
@@ -117,13 +118,18 @@ def full_names(module: str, names: list[str]) -> Iterator[str]:
         yield inner if inner.removeprefix("dengine.") in MODULES and "." in inner else module
 
 
+LATER = ROOT / "dengine/_later.py"
+LATER_MODULES = dict(re.findall(r'"(\w+)": "([\w.]+)",', LATER.read_text()))
 SOURCES = sorted(p for p in [*PYTHON, *CYTHON, *STUBS] if p.is_relative_to(ROOT / "dengine"))
 MODULES = {module_of(path) for path in SOURCES}
 
 
 def used_by(path: Path) -> set[str]:
     """Return the other dengine modules that a file imports."""
-    found = imported_by_python(path) if path.suffix == ".py" else imported_by_cython(path)
+    if path == LATER:
+        return set()
+    found = {*(imported_by_python(path) if path.suffix == ".py" else imported_by_cython(path))}
+    found |= {LATER_MODULES[name] for name in re.findall(r"\blater\.(\w+)\.\w", path.read_text())}
     names = {
         name.removeprefix("dengine.") if name != "dengine" else "__init__"
         for name in found

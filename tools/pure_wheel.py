@@ -19,7 +19,7 @@ DEPENDENCIES = ("click", "httptools", "msgspec", "rich")
 NGHTTP2_LICENSE = "dengine/_core/http/nghttp2.LICENSE"
 INCLUDED = re.compile(
     r"""dengine/(py\.typed | (
-    __init__ | __main__ | _connect | _digest | errors | version
+    __init__ | __main__ | _connect | _digest | _later | _preload | errors | version
     | (_api | _model | _recipes | _values | cache | client | contrib | typed)/.*
     | _machines/(__init__ | base | serialization | shapes | sources)
     | _security/(__init__ | tokens)

@@ -13,8 +13,10 @@ from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
+from dengine import _later as later
 from dengine._model.arguments import (
     MAX_KEYS,
+    NO_DEFAULT,
     Duration,
     Fence,
     LeaseOrId,
@@ -38,22 +40,10 @@ from dengine._model.types import (
     Sealed,
     public,
 )
-from dengine._recipes.async_leases import AsyncLease, AsyncLeaseBackend
-from dengine._recipes.async_locks import AsyncLock, lead
-from dengine._recipes.deletions import delete_in_chunks
-from dengine._recipes.feeds import IDLE_CHECK_S, Source
+from dengine._recipes.async_leases import AsyncLeaseBackend
 from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch, MachineProxy
-from dengine._recipes.locks import Holder, Name, fenced, fenced_count, queue_of
-from dengine._recipes.many import Progress, fill_batch
-from dengine._recipes.mirrors import AsyncMirror
-from dengine._recipes.once import once_async
-from dengine._recipes.transact import Retries, backoff
-from dengine._recipes.transact._async import AsyncReader, AsyncTransaction, run_async
 from dengine._system.clock import monotonic
-from dengine._values.codecs import CodecName, checked_codec
 from dengine.errors import ConflictError, NotProposedError, RequestError, TooLargeError
-from dengine.typed._async import AsyncTyped
-from dengine.typed._base import NO_DEFAULT
 
 if TYPE_CHECKING:
     from _typeshed import SupportsKeysAndGetItem
@@ -220,7 +210,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         if fence is None:
             return self._commit(self._writes.add(key, n, ttl), timeout)
         add = {"add": {"key": check_key(key), "n": n, "ttl": seconds(ttl)}}
-        return self._commit(fenced_count(self._writes, [add], fence), timeout)
+        return self._commit(later.locks.fenced_count(self._writes, [add], fence), timeout)
 
     async def touch(
         self,
@@ -264,7 +254,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
             conflicts += 1
             if conflicts < POP_CONFLICTS:
                 continue
-            pause = backoff(monotonic() - began, conflicts - POP_CONFLICTS)
+            pause = later.transact.backoff(monotonic() - began, conflicts - POP_CONFLICTS)
             if may_take:
                 try:
                     value = await self._take(as_bytes(key))
@@ -302,11 +292,11 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         """
         # Copy each pair before the next is read, because a generator may reuse its buffer.
         pairs = chain(pairs_of(other), more.items())
-        with Progress("written") as progress:
+        with later.many.Progress("written") as progress:
             await self._write([(as_bytes(key), as_bytes(value)) for key, value in pairs], progress)
 
     async def _write(
-        self, changes: Sequence[tuple[bytes, bytes | None]], progress: Progress
+        self, changes: Sequence[tuple[bytes, bytes | None]], progress: later.many.Progress
     ) -> None:
         """Write the changes in batches. A value of None deletes the key."""
         done = 0
@@ -316,7 +306,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
             try:
                 async with self.batch() as batch:
                     is_split = done > 0 or len(changes) > most
-                    count = fill_batch(batch, changes[done : done + most], is_split)
+                    count = later.many.fill_batch(batch, changes[done : done + most], is_split)
                 done += count
                 progress.count += count
             except TooLargeError as error:
@@ -448,9 +438,9 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
             check_delete_limit(count)
             group = {"prefix": prefix, "start": start, "end": end, "limit": count}
             operations = [{"delete_range": group}] if count else []
-            return self._commit(fenced_count(self._writes, operations, fence), timeout)
+            return self._commit(later.locks.fenced_count(self._writes, operations, fence), timeout)
 
-        return await self._run(delete_in_chunks(delete, limit))
+        return await self._run(later.deletions.delete_in_chunks(delete, limit))
 
     # ------------------------------------------------------------------------------- transactions
     def batch(
@@ -496,11 +486,13 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         """
         if fence is None:
             return self._commit(self._writes.txn(compare, then, otherwise), timeout)
-        return self._commit(fenced(self._writes.txn, compare, then, otherwise, fence), timeout)
+        return self._commit(
+            later.locks.fenced(self._writes.txn, compare, then, otherwise, fence), timeout
+        )
 
     async def transact(
         self,
-        function: Callable[[AsyncTransaction], Awaitable[T]],
+        function: Callable[[later.transactions_async.AsyncTransaction], Awaitable[T]],
         *,
         fence: Fence | None = None,
         timeout: float | None = None,
@@ -521,11 +513,11 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
             outcome = await self.txn(compare, then, fence=fence, timeout=each)
             return outcome.succeeded
 
-        def begin() -> Awaitable[tuple[AsyncReader, bool]]:
+        def begin() -> Awaitable[tuple[later.transactions_async.AsyncReader, bool]]:
             return self._reader(each) if retries.conflicts else self._first_reader(each)
 
-        retries = Retries(self, timeout)
-        return await run_async(function, begin, commit, retries)
+        retries = later.transact.Retries(self, timeout)
+        return await later.transactions_async.run_async(function, begin, commit, retries)
 
     # ------------------------------------------------------------------------------------ watches
     def watch(
@@ -567,7 +559,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         *,
         on_change: Callable[[Event], object] | None = None,
         consistency: Consistency | None = None,
-    ) -> AsyncMirror:
+    ) -> later.mirrors.AsyncMirror:
         """Return a live, read-only dict of the keys that begin with `prefix`.
 
             async with db.mirror("users/") as users:
@@ -583,17 +575,19 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
             consistency: With "eventual", it starts with the keys of any node, even without a
                 majority, and is `stale` until it has read them linearizably.
         """
-        source = Source(
+        source = later.feeds.Source(
             raw := as_bytes(prefix),
             lambda consistency: self._read_mirror(raw, consistency),
-            lambda: self.watch(prefix=raw, timeout=IDLE_CHECK_S),
+            lambda: self.watch(prefix=raw, timeout=later.feeds.IDLE_CHECK_S),
             lambda compare, seconds: self.txn(compare, timeout=seconds),
             self._generation,
         )
-        return AsyncMirror(source, on_change, consistency)
+        return later.mirrors.AsyncMirror(source, on_change, consistency)
 
     # --------------------------------------------------------------------------- leases and locks
-    def lease(self, ttl: Duration = 10, *, timeout: float | None = None) -> AsyncLease:
+    def lease(
+        self, ttl: Duration = 10, *, timeout: float | None = None
+    ) -> later.async_leases.AsyncLease:
         """Return a self-renewing lease, as a context manager.
 
         Args:
@@ -601,11 +595,11 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
             timeout: How many seconds to wait for creating or revoking the lease, or for listing its
                 keys.
         """
-        return AsyncLease(self, ttl, timeout)
+        return later.async_leases.AsyncLease(self, ttl, timeout)
 
     def lock(
         self, name: Bytes, ttl: Duration = 10, timeout: float | None = None, *, label: str = ""
-    ) -> AsyncLock:
+    ) -> later.async_locks.AsyncLock:
         """Return a fair lock with a fencing token, as a context manager. See `AsyncLock`.
 
         Args:
@@ -615,9 +609,11 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
                 default it waits indefinitely.
             label: What `holder` reports. The default is the host name and the process id.
         """
-        return AsyncLock(self, name, ttl, timeout, label)
+        return later.async_locks.AsyncLock(self, name, ttl, timeout, label)
 
-    async def holder(self, name: Bytes, *, timeout: float | None = None) -> Holder | None:
+    async def holder(
+        self, name: Bytes, *, timeout: float | None = None
+    ) -> later.locks.Holder | None:
         """Return who holds the lock or leads the election `name`, or None if nobody does.
 
         That may change at any moment, so use it for display, and a `fence` for safety.
@@ -626,8 +622,8 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
             timeout: As in `get`.
         """
         reader, _ = await self._reader(timeout)
-        waiters = await reader.range((Name(name).waiters, b"", b""), None)
-        return next(iter(queue_of(waiters)), None)
+        waiters = await reader.range((later.locks.Name(name).waiters, b"", b""), None)
+        return next(iter(later.locks.queue_of(waiters)), None)
 
     async def lead(
         self, name: Bytes, main: Callable[..., Awaitable[T]], *, ttl: Duration = 10, label: str = ""
@@ -643,22 +639,24 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
                 by default.
             label: As in `lock`.
         """
-        return await lead(lambda: self.lock(name, ttl, label=label), main)
+        return await later.async_locks.lead(lambda: self.lock(name, ttl, label=label), main)
 
     # ----------------------------------------------------------------- Python values and machines
     @overload
-    def typed(self, prefix: str, kind: type[T], *, codec: CodecName = "json") -> AsyncTyped[T]: ...
+    def typed(
+        self, prefix: str, kind: type[T], *, codec: later.codecs.CodecName = "json"
+    ) -> later.typed_async.AsyncTyped[T]: ...
     @overload
     def typed(
-        self, prefix: str, kind: TypeForm[T], *, codec: CodecName = "json"
-    ) -> AsyncTyped[T]: ...
+        self, prefix: str, kind: TypeForm[T], *, codec: later.codecs.CodecName = "json"
+    ) -> later.typed_async.AsyncTyped[T]: ...
     @overload
     def typed(
-        self, prefix: str = "", kind: Any = Any, *, codec: CodecName = "json"
-    ) -> AsyncTyped[Any]: ...
+        self, prefix: str = "", kind: Any = Any, *, codec: later.codecs.CodecName = "json"
+    ) -> later.typed_async.AsyncTyped[Any]: ...
     def typed(
-        self, prefix: str = "", kind: Any = Any, *, codec: CodecName = "json"
-    ) -> AsyncTyped[Any]:
+        self, prefix: str = "", kind: Any = Any, *, codec: later.codecs.CodecName = "json"
+    ) -> later.typed_async.AsyncTyped[Any]:
         """Return a view of the keys under `prefix`, with values of the type `kind`.
 
         See `AsyncTyped`.
@@ -668,7 +666,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
                 it, values are plain JSON values.
             codec: "json" (the default), "msgpack" or "pickle", or "npy" for numpy arrays.
         """
-        return AsyncTyped(self, prefix, kind, codec)
+        return later.typed_async.AsyncTyped(self, prefix, kind, codec)
 
     @overload
     async def once(
@@ -677,7 +675,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         function: Callable[[], Awaitable[T]],
         kind: type[T],
         *,
-        codec: CodecName = "json",
+        codec: later.codecs.CodecName = "json",
         ttl: Duration = 10,
     ) -> T: ...
     @overload
@@ -687,7 +685,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         function: Callable[[], Awaitable[object]],
         kind: Any,
         *,
-        codec: CodecName = "json",
+        codec: later.codecs.CodecName = "json",
         ttl: Duration = 10,
     ) -> Any: ...
     async def once(
@@ -696,7 +694,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         function: Callable[[], Awaitable[object]],
         kind: Any,
         *,
-        codec: CodecName = "json",
+        codec: later.codecs.CodecName = "json",
         ttl: Duration = 10,
     ) -> Any:
         """Run `function()` in only one process, and return its result to every caller.
@@ -711,7 +709,9 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
             codec: As in `typed`.
             ttl: If the process dies, another takes over after this many seconds, 10 by default.
         """
-        return await once_async(self, name, function, checked_codec(codec, kind), ttl)
+        return await later.once.once_async(
+            self, name, function, later.codecs.checked_codec(codec, kind), ttl
+        )
 
     @overload
     def machine(self, name: str) -> MachineProxy: ...

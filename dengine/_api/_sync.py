@@ -9,9 +9,11 @@ from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
+from dengine import _later as later
 from dengine._api.mapping import DictOperations
 from dengine._model.arguments import (
     MAX_KEYS,
+    NO_DEFAULT,
     Duration,
     Fence,
     LeaseOrId,
@@ -35,21 +37,9 @@ from dengine._model.types import (
     Sealed,
     public,
 )
-from dengine._recipes.deletions import delete_in_chunks
-from dengine._recipes.feeds import IDLE_CHECK_S, Source
 from dengine._recipes.interfaces import Batch, MachineProxy, RangeIterator, Watch
-from dengine._recipes.leases import Lease
-from dengine._recipes.locks import Holder, Lock, Name, fenced, fenced_count, lead, queue_of
-from dengine._recipes.many import Progress, fill_batch
-from dengine._recipes.mirrors import Mirror
-from dengine._recipes.once import once
-from dengine._recipes.transact import Retries, backoff
-from dengine._recipes.transact._sync import Reader, Transaction, run
 from dengine._system.clock import monotonic
-from dengine._values.codecs import CodecName, checked_codec
 from dengine.errors import ConflictError, NotProposedError, RequestError, TooLargeError
-from dengine.typed._base import NO_DEFAULT
-from dengine.typed._sync import Typed
 
 if TYPE_CHECKING:
     from _typeshed import SupportsKeysAndGetItem
@@ -216,7 +206,7 @@ class Database(Sealed, DictOperations):
         if fence is None:
             return self._commit(self._writes.add(key, n, ttl), timeout)
         add = {"add": {"key": check_key(key), "n": n, "ttl": seconds(ttl)}}
-        return self._commit(fenced_count(self._writes, [add], fence), timeout)
+        return self._commit(later.locks.fenced_count(self._writes, [add], fence), timeout)
 
     def touch(
         self,
@@ -260,7 +250,7 @@ class Database(Sealed, DictOperations):
             conflicts += 1
             if conflicts < POP_CONFLICTS:
                 continue
-            pause = backoff(monotonic() - began, conflicts - POP_CONFLICTS)
+            pause = later.transact.backoff(monotonic() - began, conflicts - POP_CONFLICTS)
             if may_take:
                 try:
                     value = self._take(as_bytes(key))
@@ -298,10 +288,12 @@ class Database(Sealed, DictOperations):
         """
         # Copy each pair before the next is read, because a generator may reuse its buffer.
         pairs = chain(pairs_of(other), more.items())
-        with Progress("written") as progress:
+        with later.many.Progress("written") as progress:
             self._write([(as_bytes(key), as_bytes(value)) for key, value in pairs], progress)
 
-    def _write(self, changes: Sequence[tuple[bytes, bytes | None]], progress: Progress) -> None:
+    def _write(
+        self, changes: Sequence[tuple[bytes, bytes | None]], progress: later.many.Progress
+    ) -> None:
         """Write the changes in batches. A value of None deletes the key."""
         done = 0
         most = MAX_KEYS
@@ -310,7 +302,7 @@ class Database(Sealed, DictOperations):
             try:
                 with self.batch() as batch:
                     is_split = done > 0 or len(changes) > most
-                    count = fill_batch(batch, changes[done : done + most], is_split)
+                    count = later.many.fill_batch(batch, changes[done : done + most], is_split)
                 done += count
                 progress.count += count
             except TooLargeError as error:
@@ -442,9 +434,9 @@ class Database(Sealed, DictOperations):
             check_delete_limit(count)
             group = {"prefix": prefix, "start": start, "end": end, "limit": count}
             operations = [{"delete_range": group}] if count else []
-            return self._commit(fenced_count(self._writes, operations, fence), timeout)
+            return self._commit(later.locks.fenced_count(self._writes, operations, fence), timeout)
 
-        return self._run(delete_in_chunks(delete, limit))
+        return self._run(later.deletions.delete_in_chunks(delete, limit))
 
     # ------------------------------------------------------------------------------- transactions
     def batch(
@@ -490,11 +482,13 @@ class Database(Sealed, DictOperations):
         """
         if fence is None:
             return self._commit(self._writes.txn(compare, then, otherwise), timeout)
-        return self._commit(fenced(self._writes.txn, compare, then, otherwise, fence), timeout)
+        return self._commit(
+            later.locks.fenced(self._writes.txn, compare, then, otherwise, fence), timeout
+        )
 
     def transact(
         self,
-        function: Callable[[Transaction], T],
+        function: Callable[[later.transactions.Transaction], T],
         *,
         fence: Fence | None = None,
         timeout: float | None = None,
@@ -515,11 +509,11 @@ class Database(Sealed, DictOperations):
             outcome = self.txn(compare, then, fence=fence, timeout=each)
             return outcome.succeeded
 
-        def begin() -> tuple[Reader, bool]:
+        def begin() -> tuple[later.transactions.Reader, bool]:
             return self._reader(each) if retries.conflicts else self._first_reader(each)
 
-        retries = Retries(self, timeout)
-        return run(function, begin, commit, retries)
+        retries = later.transact.Retries(self, timeout)
+        return later.transactions.run(function, begin, commit, retries)
 
     # ------------------------------------------------------------------------------------ watches
     def watch(
@@ -561,7 +555,7 @@ class Database(Sealed, DictOperations):
         *,
         on_change: Callable[[Event], object] | None = None,
         consistency: Consistency | None = None,
-    ) -> Mirror:
+    ) -> later.mirrors.Mirror:
         """Return a live, read-only dict of the keys that begin with `prefix`.
 
             with db.mirror("users/") as users:
@@ -577,17 +571,17 @@ class Database(Sealed, DictOperations):
             consistency: With "eventual", it starts with the keys of any node, even without a
                 majority, and is `stale` until it has read them linearizably.
         """
-        source = Source(
+        source = later.feeds.Source(
             raw := as_bytes(prefix),
             lambda consistency: self._read_mirror(raw, consistency),
-            lambda: self.watch(prefix=raw, timeout=IDLE_CHECK_S),
+            lambda: self.watch(prefix=raw, timeout=later.feeds.IDLE_CHECK_S),
             lambda compare, seconds: self.txn(compare, timeout=seconds),
             self._generation,
         )
-        return Mirror(source, on_change, consistency)
+        return later.mirrors.Mirror(source, on_change, consistency)
 
     # --------------------------------------------------------------------------- leases and locks
-    def lease(self, ttl: Duration = 10, *, timeout: float | None = None) -> Lease:
+    def lease(self, ttl: Duration = 10, *, timeout: float | None = None) -> later.leases.Lease:
         """Return a self-renewing lease, as a context manager.
 
         Args:
@@ -595,11 +589,11 @@ class Database(Sealed, DictOperations):
             timeout: How many seconds to wait for creating or revoking the lease, or for listing its
                 keys.
         """
-        return Lease(self, ttl, timeout)
+        return later.leases.Lease(self, ttl, timeout)
 
     def lock(
         self, name: Bytes, ttl: Duration = 10, timeout: float | None = None, *, label: str = ""
-    ) -> Lock:
+    ) -> later.locks.Lock:
         """Return a fair lock with a fencing token, as a context manager. See `Lock`.
 
         Args:
@@ -609,9 +603,9 @@ class Database(Sealed, DictOperations):
                 default it waits indefinitely.
             label: What `holder` reports. The default is the host name and the process id.
         """
-        return Lock(self, name, ttl, timeout, label)
+        return later.locks.Lock(self, name, ttl, timeout, label)
 
-    def holder(self, name: Bytes, *, timeout: float | None = None) -> Holder | None:
+    def holder(self, name: Bytes, *, timeout: float | None = None) -> later.locks.Holder | None:
         """Return who holds the lock or leads the election `name`, or None if nobody does.
 
         That may change at any moment, so use it for display, and a `fence` for safety.
@@ -620,8 +614,8 @@ class Database(Sealed, DictOperations):
             timeout: As in `get`.
         """
         reader, _ = self._reader(timeout)
-        waiters = reader.range((Name(name).waiters, b"", b""), None)
-        return next(iter(queue_of(waiters)), None)
+        waiters = reader.range((later.locks.Name(name).waiters, b"", b""), None)
+        return next(iter(later.locks.queue_of(waiters)), None)
 
     def lead(
         self, name: Bytes, main: Callable[..., T], *, ttl: Duration = 10, label: str = ""
@@ -637,18 +631,24 @@ class Database(Sealed, DictOperations):
                 by default.
             label: As in `lock`.
         """
-        return lead(lambda: self.lock(name, ttl, label=label), main)
+        return later.locks.lead(lambda: self.lock(name, ttl, label=label), main)
 
     # ----------------------------------------------------------------- Python values and machines
     @overload
-    def typed(self, prefix: str, kind: type[T], *, codec: CodecName = "json") -> Typed[T]: ...
-    @overload
-    def typed(self, prefix: str, kind: TypeForm[T], *, codec: CodecName = "json") -> Typed[T]: ...
+    def typed(
+        self, prefix: str, kind: type[T], *, codec: later.codecs.CodecName = "json"
+    ) -> later.typed.Typed[T]: ...
     @overload
     def typed(
-        self, prefix: str = "", kind: Any = Any, *, codec: CodecName = "json"
-    ) -> Typed[Any]: ...
-    def typed(self, prefix: str = "", kind: Any = Any, *, codec: CodecName = "json") -> Typed[Any]:
+        self, prefix: str, kind: TypeForm[T], *, codec: later.codecs.CodecName = "json"
+    ) -> later.typed.Typed[T]: ...
+    @overload
+    def typed(
+        self, prefix: str = "", kind: Any = Any, *, codec: later.codecs.CodecName = "json"
+    ) -> later.typed.Typed[Any]: ...
+    def typed(
+        self, prefix: str = "", kind: Any = Any, *, codec: later.codecs.CodecName = "json"
+    ) -> later.typed.Typed[Any]:
         """Return a view of the keys under `prefix`, with values of the type `kind`.
 
         See `Typed`.
@@ -658,7 +658,7 @@ class Database(Sealed, DictOperations):
                 it, values are plain JSON values.
             codec: "json" (the default), "msgpack" or "pickle", or "npy" for numpy arrays.
         """
-        return Typed(self, prefix, kind, codec)
+        return later.typed.Typed(self, prefix, kind, codec)
 
     @overload
     def once(
@@ -667,7 +667,7 @@ class Database(Sealed, DictOperations):
         function: Callable[[], T],
         kind: type[T],
         *,
-        codec: CodecName = "json",
+        codec: later.codecs.CodecName = "json",
         ttl: Duration = 10,
     ) -> T: ...
     @overload
@@ -677,7 +677,7 @@ class Database(Sealed, DictOperations):
         function: Callable[[], object],
         kind: Any,
         *,
-        codec: CodecName = "json",
+        codec: later.codecs.CodecName = "json",
         ttl: Duration = 10,
     ) -> Any: ...
     def once(
@@ -686,7 +686,7 @@ class Database(Sealed, DictOperations):
         function: Callable[[], object],
         kind: Any,
         *,
-        codec: CodecName = "json",
+        codec: later.codecs.CodecName = "json",
         ttl: Duration = 10,
     ) -> Any:
         """Run `function()` in only one process, and return its result to every caller.
@@ -701,7 +701,7 @@ class Database(Sealed, DictOperations):
             codec: As in `typed`.
             ttl: If the process dies, another takes over after this many seconds, 10 by default.
         """
-        return once(self, name, function, checked_codec(codec, kind), ttl)
+        return later.once.once(self, name, function, later.codecs.checked_codec(codec, kind), ttl)
 
     @overload
     def machine(self, name: str) -> MachineProxy: ...

@@ -8,19 +8,24 @@ from collections.abc import Iterator, Sequence
 from itertools import chain, filterfalse
 from typing import TYPE_CHECKING, Any
 
+from dengine import _later as later
 from dengine._model.arguments import MAX_KEYS
+from dengine._model.names import WAITERS
 from dengine._model.types import Bytes
-from dengine._recipes.leases import LeaseBackend
-from dengine._recipes.locks import WAITERS, is_lock_key
-from dengine._recipes.many import Progress
-from dengine._recipes.transact import after, backoff, key_lock
 from dengine.errors import NoSpaceError
+
+if TYPE_CHECKING:
+    from dengine._recipes.leases import LeaseBackend
+else:  # which adds only types
+    from dengine._recipes.backend._sync import Backend as LeaseBackend
 
 POPITEM_TURN_S = 1.0  # the longest wait for another thread, whose request may be stuck
 
 
 class DictOperations(LeaseBackend):
     """The base class of Database. A Store has compiled operators."""
+
+    _renewers: dict[None, later.leases.Renewer]  # at most one, since `setdefault` is atomic
 
     if TYPE_CHECKING:  # supplied by Database
 
@@ -29,9 +34,17 @@ class DictOperations(LeaseBackend):
         def delete_range(self, *, start: Bytes | None = None) -> int: ...
         def pop(self, key: Bytes, default: None) -> bytes | None: ...
         def _write(
-            self, changes: Sequence[tuple[bytes, bytes | None]], progress: Progress
+            self, changes: Sequence[tuple[bytes, bytes | None]], progress: later.many.Progress
         ) -> None: ...
         def __len__(self) -> int: ...  # by its subclasses, or a mock of Database would be false
+
+    @property
+    def _renewer(self) -> later.leases.Renewer:
+        return self._renewers.get(None) or self._renewers.setdefault(None, later.leases.Renewer())
+
+    def _join_renewer(self) -> None:
+        if self._renewers:
+            self._renewer.join()
 
     def __getitem__(self, key: Bytes) -> bytes:
         value = self.get(key)
@@ -57,7 +70,7 @@ class DictOperations(LeaseBackend):
     def popitem(self) -> tuple[bytes, bytes]:
         """Delete the first key and return it with its value. Raise KeyError if there is none."""
         # All callers want the same key, so the threads of a process take turns.
-        turn = key_lock((id(self), "popitem"), threading.Lock)
+        turn = later.transact.key_lock((id(self), "popitem"), threading.Lock)
         has_turn = turn.lock.acquire(timeout=POPITEM_TURN_S)
         try:
             return self._pop_first_key()
@@ -72,7 +85,7 @@ class DictOperations(LeaseBackend):
             if (value := self._pop_any_key(key)) is not None:
                 return key, value
             conflicts += 1
-            time.sleep(backoff(time.monotonic() - began, conflicts))
+            time.sleep(later.transact.backoff(time.monotonic() - began, conflicts))
             began = time.monotonic()
         locks = " except for the keys of locks" if len(self) else ""
         raise KeyError(f"the store is empty{locks}")
@@ -83,7 +96,7 @@ class DictOperations(LeaseBackend):
 
     def clear(self) -> None:
         """Delete all keys except those of locks, in batches that need little memory."""
-        with Progress("deleted") as progress:
+        with later.many.Progress("deleted") as progress:
             for keys in self._pages(MAX_KEYS):
                 try:
                     self._write([(key, None) for key in keys if not self._is_lock(key)], progress)
@@ -97,9 +110,9 @@ class DictOperations(LeaseBackend):
             *self._iterate("keys", (b"", start, b"", size, False), "linearizable", None)
         ]:
             yield keys
-            if not (start := after(keys[-1])):
+            if not (start := later.transact.after(keys[-1])):
                 return
 
     def _is_lock(self, key: bytes) -> bool:
         found = self._item(key, "linearizable", None) if WAITERS in key else None
-        return found is not None and is_lock_key(key, found.lease)
+        return found is not None and later.locks.is_lock_key(key, found.lease)

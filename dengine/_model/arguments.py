@@ -19,6 +19,7 @@ CONSISTENCIES = get_args(Consistency)
 MIN_TTL_S = 1.0  # of a lease that is kept alive
 MAX_TTL_S = 1e9
 MAX_KEYS = 10_000  # in `get_many`, as in a transaction
+NO_DEFAULT: Any = object()  # stands in for a value of any type
 Duration = float | timedelta  # a number is in seconds
 RangeArguments = tuple[bytes, bytes, bytes, int | None, bool]  # prefix, start, end, limit, reverse
 T = TypeVar("T")

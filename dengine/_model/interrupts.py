@@ -7,9 +7,9 @@ Ctrl-C and the time limits of task queues raise at any point of a call, and with
 from __future__ import annotations
 
 from contextlib import suppress
-from inspect import CO_VARARGS
-from traceback import walk_tb
 from types import FrameType, TracebackType
+
+CO_VARARGS = 4  # as in `inspect`, which is slow to import
 
 
 def pass_interrupt(error: BaseException) -> None:
@@ -17,10 +17,11 @@ def pass_interrupt(error: BaseException) -> None:
     # Reading the variables of the frame that has caught the error would put both into a cycle.
     catching = error.__traceback__ and error.__traceback__.tb_frame
     for each in (error, error.__cause__):
-        if each is not None:
-            for frame, _ in walk_tb(each.__traceback__):
-                if frame is not catching and _is_handler(frame):
-                    raise each
+        trace = None if each is None else each.__traceback__
+        while each is not None and trace is not None:
+            if trace.tb_frame is not catching and _is_handler(trace.tb_frame):
+                raise each
+            trace = trace.tb_next
 
 
 def pass_time_limit(error: BaseException) -> None:

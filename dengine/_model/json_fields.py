@@ -1,6 +1,6 @@
 """How keys and values appear in JSON that people and scripts read."""
 
-from base64 import b64encode
+from binascii import b2a_base64
 
 
 def json_field(name: str, data: bytes | None) -> dict[str, object]:
@@ -8,4 +8,4 @@ def json_field(name: str, data: bytes | None) -> dict[str, object]:
     try:
         return {name: None if data is None else data.decode()}
     except UnicodeDecodeError:
-        return {f"{name}_base64": b64encode(data or b"").decode()}
+        return {f"{name}_base64": b2a_base64(data or b"", newline=False).decode()}

@@ -8,8 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from msgspec import msgpack
-
+from dengine import _later as later
 from dengine.errors import Error, RequestError
 
 PLAIN = (bool, int, float, bytes, str)
@@ -24,13 +23,15 @@ def pack_error(error: BaseException) -> bytes:
         args = (f"{error}{more}",)
     attributes = {name: each for name, each in vars(error).items() if type(each) in PLAIN}
     with suppress(UnicodeError, OverflowError):
-        return msgpack.encode((classes, args, attributes))
-    return msgpack.encode((classes, [str(error).encode(errors="backslashreplace").decode()], {}))
+        return later.msgpack.encode((classes, args, attributes))
+    return later.msgpack.encode(
+        (classes, [str(error).encode(errors="backslashreplace").decode()], {})
+    )
 
 
 def unpack_error(data: bytes) -> Error:
     """Return the exception, as the closest class that is loaded here. It is always an Error."""
-    classes, args, attributes = msgpack.decode(data)
+    classes, args, attributes = later.msgpack.decode(data)
     found = (getattr(sys.modules.get(module), name, None) for module, name in classes)
     kind: Any = next(each for each in found if isinstance(each, type))
     if not issubclass(kind, Error):  # raised by a state machine's query

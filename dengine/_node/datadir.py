@@ -20,24 +20,21 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import logging
 import os
 import resource
-import socket
 import stat
 import threading
 import time
-import uuid
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, dataclass_transform
 
-from msgspec import Struct, field
-
+from dengine import _later as later
 from dengine._core.base.digest import hashed
 from dengine._core.base.kernel import free_bytes
 from dengine._core.inspect.reader import PAGE, slot
 from dengine._core.node import control, restore, status
 from dengine._core.node.open import last_intact_index, open_driver
 from dengine._core.snapshot.file import SnapshotWriter
+from dengine._model.default_settings import SETTINGS
 from dengine._model.names import SOCKET_FILE
 from dengine._node.downtime import Downtime, read_offsets, write_offsets
 from dengine._node.holder_mark import HolderMark
@@ -54,10 +51,9 @@ from dengine._system.dirlock import (
 )
 from dengine._system.files import FILE_MODE, Files
 from dengine._system.fork_hooks import register, registered
-from dengine._system.logs import LogRateLimiter, with_count
 from dengine._system.ownership import SUBDIRECTORIES, chown_tree, owner_of
+from dengine._system.rate_limiter import LogRateLimiter, with_count
 from dengine._system.threads import start_thread
-from dengine.config._schema import FOLLOWER, Limits, Log, Snapshot
 from dengine.errors import ConfigError, Error, FormatError, LockedError, StorageError, out_of_memory
 
 if TYPE_CHECKING:
@@ -67,10 +63,11 @@ if TYPE_CHECKING:
     from dengine._core.node.driver import Driver
     from dengine.config import Config
 
-log = logging.getLogger("dengine.storage")
+log = later.Logger("dengine.storage")
 
 PROGRESS_S = 1.0  # interval between progress lines during a long recovery
 LONG_LOAD_BYTES = 256 << 20  # of a directory whose recovery is announced before it begins
+FOLLOWER = SETTINGS["cluster"]["initial_cluster"][0]["role"]
 MMAP = ("Never", "Auto", "Always")  # in the order of the core's MapMode
 # The desired limit on open files, mostly for client connections. macOS may refuse more than 10,240.
 MAX_FILES = 10240 if PORTABLE else 1 << 16
@@ -89,7 +86,16 @@ def random_id() -> int:
     return int.from_bytes(os.urandom(8)) >> 1 | 1
 
 
-class Setup(Struct, kw_only=True):
+@dataclass_transform(kw_only_default=True)
+class Fields:
+    """Makes Setup a dataclass to type checkers. That module is slow to import."""
+
+    def __init__(self, **fields: object) -> None:
+        vars(self).update(seed=random_id(), incarnation=random_id(), nonce=random_id())
+        vars(self).update(fields)
+
+
+class Setup(Fields):
     """The parameters with which the core opens a directory.
 
     `setup_of` passes every setting. Defaults are for the simulator, and for what is not a setting.
@@ -118,8 +124,8 @@ class Setup(Struct, kw_only=True):
     waiting_reads: int
     waiting_bytes: int
     idempotency_retention_ms: int
-    idempotency_bytes: int = Limits().idempotency_bytes
-    mmap: int = MMAP.index(Log().mmap)  # an index into MMAP
+    idempotency_bytes: int = SETTINGS["limits"]["idempotency_bytes"]
+    mmap: int = MMAP.index(SETTINGS["log"]["mmap"])  # an index into MMAP
     history_bytes: int = 0  # 0 disables the history, and therefore watches
     memory_bytes: int = 0  # the setting limits.memory_bytes
     count_downtime: bool | None = None
@@ -129,9 +135,9 @@ class Setup(Struct, kw_only=True):
     joins: bool = False  # an empty directory waits to be added to an existing cluster
     repair: bool = False  # a single node continues with the data that is still intact
     jump: int = 0  # of the revision, if the node is recovering; 0: the constant
-    seed: int = field(default_factory=random_id)
-    incarnation: int = field(default_factory=random_id)
-    nonce: int = field(default_factory=random_id)
+    seed: int = 0  # these three are random by default
+    incarnation: int = 0
+    nonce: int = 0
 
 
 def cluster_id(name: str, ids: list[int]) -> int:
@@ -155,7 +161,7 @@ def setup_of(config: Config, *, from_directory: bool = False, to_join: int = 0) 
     ids = [m.id for m in first]
     joins = cluster.node_id not in ids
     own = random_id()
-    batch = raft.persistence.batch
+    batch = getattr(raft.persistence.flush_policy, "batch", None)
     return Setup(
         node=cluster.node_id,
         members=[
@@ -171,7 +177,7 @@ def setup_of(config: Config, *, from_directory: bool = False, to_join: int = 0) 
         max_unflushed_us=raft.persistence.max_unflushed_ms * 1000,
         segment_bytes=config.log.segment_bytes,
         snapshot_entries=raft.snapshot.entries,
-        snapshot_entries_wait=raft.snapshot.entries == Snapshot().entries,
+        snapshot_entries_wait=raft.snapshot.entries == SETTINGS["raft"]["snapshot"]["entries"],
         snapshot_bytes=raft.snapshot.bytes,
         snapshot_keep_bytes=raft.snapshot.keep_bytes,
         min_timeout_ms=raft.election.election_timeout_min_ms,
@@ -234,7 +240,7 @@ def kernel_boot_id() -> bytes:
         return bytes(16)
     try:
         with open("/proc/sys/kernel/random/boot_id") as file:
-            return uuid.UUID(file.read().strip()).bytes
+            return bytes.fromhex(file.read().replace("-", ""))
     except (OSError, ValueError):
         return os.urandom(16)
 
@@ -276,7 +282,7 @@ class Directory:
         self.serving = False  # until then, snapshots are written at full speed
         self._limiter = LogRateLimiter()
         self._threads: dict[Work, threading.Thread] = {}
-        self.socket: socket.socket | None = None  # see `listen`
+        self.socket: later.socket.socket | None = None  # see `listen`
         self.socket_error = ""
         self.owner: tuple[int, int] | None = None  # set while root has another user's store open
         register(self)
@@ -317,7 +323,10 @@ class Directory:
             return
         if not stat.S_ISSOCK(found.st_mode):
             raise self.files.foreign_error(SOCKET_FILE)
-        with socket.socket(socket.AF_UNIX) as probe, self.files.address(SOCKET_FILE) as address:
+        with (
+            later.socket.socket(later.socket.AF_UNIX) as probe,
+            self.files.address(SOCKET_FILE) as address,
+        ):
             probe.setblocking(False)
             result = probe.connect_ex(address)
         is_roots = result == errno.EACCES and found.st_uid == 0 and not found.st_mode & 0o177
@@ -337,7 +346,7 @@ class Directory:
         """
         listener = None
         try:
-            listener = socket.socket(socket.AF_UNIX)
+            listener = later.socket.socket(later.socket.AF_UNIX)
             self._remove_stale_socket()
             if not PORTABLE:
                 os.fchmod(listener.fileno(), FILE_MODE)  # the file gets this mode

@@ -15,7 +15,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING
 
 from dengine._model.status_text import size
-from dengine._system.logs import LogRateLimiter, with_count
+from dengine._system.rate_limiter import LogRateLimiter, with_count
 from dengine._system.threads import start_thread
 
 if TYPE_CHECKING:

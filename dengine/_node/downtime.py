@@ -7,12 +7,12 @@ file exists exactly if the store counts downtime.
 
 from __future__ import annotations
 
-import logging
 import os
 import re
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
+from dengine import _later as later
 from dengine._core.base.digest import hashed
 from dengine._core.node import downtime
 from dengine._model.interrupts import pass_interrupt
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from dengine._core.node.driver import Driver
     from dengine._system.files import Files
 
-log = logging.getLogger("dengine.storage")
+log = later.Logger("dengine.storage")
 
 STEP_MS = 20  # a smaller change of an offset may be a delay between reading two clocks
 CONTENT = re.compile(rb"(-?\d{1,15}) \1(?: (\w+) (-?\d{1,15}) \3)?\n")  # twice, to reveal damage

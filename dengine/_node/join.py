@@ -16,7 +16,7 @@ from dengine._node.datadir import has_node
 from dengine._node.resolver import reason
 from dengine._node.transport import HANDSHAKE_S, dial
 from dengine._security.tls import identity_of
-from dengine._system.logs import LogRateLimiter, with_count
+from dengine._system.rate_limiter import LogRateLimiter, with_count
 from dengine.config._schema import LEARNER, split_address
 
 if TYPE_CHECKING:

@@ -6,11 +6,11 @@ of a cluster stops. A single node has the only copy, so it keeps serving reads, 
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from dengine import _later as later
 from dengine._core.node import control
 from dengine._core.node.status import restart_files
 from dengine._model.interrupts import ignoring
@@ -23,7 +23,7 @@ from dengine.errors import StorageError
 if TYPE_CHECKING:
     from dengine._core.node.driver import Driver
 
-log = logging.getLogger("dengine.storage")
+log = later.Logger("dengine.storage")
 
 CHECK_S = 10.0
 RECHECK_S = 1.0  # while files are missing

@@ -168,9 +168,7 @@ class Node:
         if self.identity is not None:
             self._reloading = self.loop.create_task(self._reload_tls(self.identity))
         # Wait for the replay, or committed data would briefly appear to be missing.
-        while not status.has_replayed(self.driver):  # noqa: ASYNC110 - each pass applies entries
-            await asyncio.sleep(0)
-        while status.is_starting(self.driver):  # noqa: ASYNC110 - timers and workers run the steps
+        while not status.has_replayed(self.driver) or status.is_starting(self.driver):  # noqa: ASYNC110
             await asyncio.sleep(0.001)
         self.directory.serving = True
         self._catch_up_until = self.loop.time() + CATCH_UP_S

@@ -21,7 +21,7 @@ import uvloop
 
 from dengine._core.calls.pacing import Queue
 from dengine._node.resolver import connect
-from dengine._system.logs import LogRateLimiter, with_count
+from dengine._system.rate_limiter import LogRateLimiter, with_count
 from dengine._system.tls_errors import explain_tls_error
 
 if TYPE_CHECKING:

@@ -3,14 +3,23 @@
 from importlib.metadata import files
 from pathlib import Path
 
+from dengine._later import MODULES
+
 PACKAGE = Path(__file__).parents[1]
 
 hiddenimports = [
     *(
         ".".join([*path.parent.relative_to(PACKAGE.parent).parts, path.name.partition(".")[0]])
-        for pattern in ("_core/*/*.so", "_model/[!_]*.py", "_system/[!_]*.py", "_values/[!_]*.py")
+        for pattern in (
+            "_core/library.*.so",
+            "_core/*/http2.*.so",
+            "_model/[!_]*.py",
+            "_system/[!_]*.py",
+            "_values/[!_]*.py",
+        )
         for path in PACKAGE.glob(pattern)
     ),
+    *MODULES.values(),
     # tomli is compiled too. Its code is in a module whose name differs from build to build.
     *(file.name.partition(".")[0] for file in files("tomli") or () if "__mypyc" in file.name),
     "asyncio",
@@ -20,7 +29,6 @@ hiddenimports = [
     "contextlib",
     "contextvars",
     "datetime",
-    "email.utils",
     "http",
     "httptools",
     "ipaddress",
@@ -36,4 +44,5 @@ hiddenimports = [
     "threading",
     "types",
     "typing",
+    "wsgiref.handlers",
 ]

@@ -6,7 +6,6 @@ the coroutine in a single step, without an event loop.
 """
 
 from collections.abc import Awaitable, Coroutine
-from inspect import isawaitable
 from typing import TypeVar
 
 from dengine.errors import InvariantError
@@ -27,4 +26,4 @@ def run_blocking(coroutine: Coroutine[object, None, T]) -> T:
 
 async def resolve(result: Awaitable[T] | T) -> T:
     """Return the result of a call, awaiting it first if the call was async."""
-    return await result if isawaitable(result) else result
+    return await result if hasattr(result, "__await__") else result

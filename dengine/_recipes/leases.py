@@ -65,9 +65,11 @@ def block_of(instance: HasBlock) -> Block:
 
 
 class LeaseBackend(Backend):
-    """Adds what Backend cannot name without an import cycle. It is a base of Database."""
+    """Adds what Backend cannot name without an import cycle. To type checkers, Database is one."""
 
-    _renewer: Renewer
+    @property
+    @abstractmethod
+    def _renewer(self) -> Renewer: ...
 
     @abstractmethod
     def lease(self, ttl: Duration = 10) -> Lease: ...

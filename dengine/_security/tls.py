@@ -16,7 +16,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
-from dengine._system.logs import LogRateLimiter, with_count
+from dengine._system.rate_limiter import LogRateLimiter, with_count
 from dengine._system.text import MAX_CHARACTERS, read_text
 from dengine.config._schema import split_address
 from dengine.errors import ConfigError

@@ -8,22 +8,19 @@ import os
 import threading
 import time
 import weakref
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar
 
-from msgspec import msgpack
-
+from dengine import _later as later
 from dengine._core.shared.channel import Channel
 from dengine._core.shared.direct import NodeMemory
 from dengine._core.shared.link import Disconnected, Link
 from dengine._core.shared.pool import Pool, start_stream
+from dengine._model.default_config import Section
 from dengine._model.interrupts import ignoring, pass_time_limit
 from dengine._model.remote_errors import unpack_error
-from dengine._node.datadir import has_node, read_meta
-from dengine._node.served import awaits_server
 from dengine._shared.handshake import PROTOCOL, NotListening, Welcome, greet, layout, may_be_busy
-from dengine._shared.launch import REPORT, launch
 from dengine._shared.options import Options, check_agreement, options_of, required
 from dengine._system.clock import monotonic
 from dengine._system.dirlock import (
@@ -39,7 +36,6 @@ from dengine._system.fork_hooks import check_fork, register, registered
 from dengine._system.limits import inherited_limits
 from dengine._system.stdio import hold
 from dengine._system.threads import start_thread
-from dengine.config import Config
 from dengine.errors import (
     ClosedError,
     ConfigError,
@@ -54,8 +50,11 @@ from dengine.version import VERSION
 if TYPE_CHECKING:
     import asyncio
 
+    from dengine.config import Config
+
 TIMEOUT_S = 60.0  # of a request without a configuration, as for an unshared store
 CONNECT_S = 60.0  # for a node that another process is starting, or that is paused
+LEAVE = b"\x92\xa5leave\x90"  # ("leave", ()) in MessagePack, which is slow to import
 LEAVE_S = 5.0  # for the node to confirm that a handle has closed
 EXIT_S = 60.0  # for a helper to sync its log and exit
 # Between attempts to connect, a quarter of the wait so far. At a fixed rate, hundreds of processes
@@ -109,6 +108,8 @@ class Attachment(Pool):
         # By machine, the hashes of its code in the node and in the first node; see machine_code.py.
         self.code: dict[str, dict[str, str]] = {}
         self.first_code = self.code
+        # By machine and class: the `code` that they were compared with, and the refused methods.
+        self.checked: dict[tuple[str, type | None], tuple[object, Collection[str]]] = {}
         self.sources: dict[str, str] = {}  # all that a node of 0.9 has: the hashes of its modules
         self.reload_error = ""
         self.found: os.stat_result | None = None  # the directory, when this handle first saw it
@@ -182,7 +183,11 @@ class Attachment(Pool):
                 if welcome := greet(self.directory, self.handle, wait.check):
                     return self._accept(welcome)
             except NotListening:
-                if opening and self.options.from_directory and awaits_server(self.directory):
+                if (
+                    opening
+                    and self.options.from_directory
+                    and later.served.awaits_server(self.directory)
+                ):
                     self.is_served = True
                     raise ServerDown from None
                 try:
@@ -218,8 +223,12 @@ class Attachment(Pool):
 
     def _is_replaced(self) -> bool:
         """Return whether the directory now holds another store or none. Inodes are reused."""
-        meta = read_meta(self.directory)
-        return f"{meta['cluster']:016x}" != self.cluster if meta else not has_node(self.directory)
+        meta = later.datadir.read_meta(self.directory)
+        return (
+            f"{meta['cluster']:016x}" != self.cluster
+            if meta
+            else not later.datadir.has_node(self.directory)
+        )
 
     def _start(self, waited_s: float, check: Callable[[], object]) -> bool:
         """Start a helper, unless that is another process's job. Return whether one was started."""
@@ -230,7 +239,7 @@ class Attachment(Pool):
         if locked := own_lock_error(self.directory):
             raise locked
         try:
-            helper = launch(self.directory, waited_s)
+            helper = later.launch.launch(self.directory, waited_s)
         except OSError as cause:
             pass_time_limit(cause)
             raise cannot_attach(self.directory, cause) from None
@@ -238,7 +247,7 @@ class Attachment(Pool):
             if not helper.claimed:
                 return False
             output = helper.run(json.dumps(self.options).encode(), check)
-        text, reported, error = output.partition(REPORT)
+        text, reported, error = output.partition(later.launch.REPORT)
         if not reported:
             why = text.decode(errors="replace").strip().rpartition("\n")[2] or "it was killed"
             raise HelperDied(
@@ -467,7 +476,7 @@ def attachment_for(
         engine_port(config, *health)  # validates it
     options = options_of(config, from_directory, machines, None if health is None else [*health])
     seconds = config.cluster.lock_timeout_ms / 1000 if lock_timeout is None else lock_timeout
-    wanted = required(options, chosen)
+    wanted = {} if isinstance(config, Section) else required(options, chosen)
     return Attachment(config.cluster.db_root_dir, options, wanted, seconds)
 
 
@@ -489,7 +498,7 @@ def leave(directory: str, handle: bytes) -> None:
         if welcome := greet(directory, handle, check):
             welcome.close_files()
             link = Link(welcome.fd, NodeMemory())
-            start_stream(link, msgpack.encode(("leave", ())), LEAVE_S)
+            start_stream(link, LEAVE, LEAVE_S)
             if link.receive(LEAVE_S):
                 link.receive(EXIT_S)  # raises Disconnected when the process has exited
 

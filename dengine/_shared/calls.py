@@ -6,12 +6,12 @@ Pickles name `rebuild` and `SharedMachine`. The primitives that wait are in back
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Self, cast
 
+from dengine import _later as later
 from dengine._recipes.interfaces import MachineProxy
 from dengine._shared.attachment import CONNECT_S, Attachment
-from dengine._values.offsets import for_sending
 from dengine.errors import RequestError
 
 if TYPE_CHECKING:
@@ -93,8 +93,6 @@ class SharedMachine(MachineProxy):
         self._name = name
         self._kind = kind
         self._methods: dict[str, Method] = {} if kind is None else methods_of(kind)
-        self._code: object = None  # of the node for which `_refused` was computed
-        self._refused: Collection[str] = ()
 
     def _check_code(self, method: str, timeout: float | None) -> None:
         """Raise ConfigError if the node would run older code than this process has."""
@@ -106,9 +104,9 @@ class SharedMachine(MachineProxy):
             in_loop = "asyncio" in sys.modules and sys.modules["asyncio"]._get_running_loop()
             attachment.connect(LOOP_WAIT_S if in_loop else timeout or CONNECT_S).shutdown()
         code = attachment.code
-        self._refused = machine_code.refusals(attachment, self._name, self._kind)
-        self._code = code
-        if method in self._refused:
+        refused = machine_code.refusals(attachment, self._name, self._kind)
+        attachment.checked[self._name, self._kind] = code, refused
+        if method in refused:
             machine_code.require_code(attachment, self._name, self._kind, method)
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -130,9 +128,14 @@ class SharedMachine(MachineProxy):
             timeout: float | None = None,
             **named: object,
         ) -> object:
-            if method and (self._code is not self._attachment.code or name in self._refused):
+            code, refused = self._attachment.checked.get((self._name, self._kind), (None, ()))
+            if method and (code is not self._attachment.code or name in refused):
                 self._check_code(name, timeout)
-            given = for_sending((args, named)) if method is None else method.for_node(args, named)
+            given = (
+                later.offsets.for_sending((args, named))
+                if method is None
+                else method.for_node(args, named)
+            )
             return self._calls._call(
                 "machine",
                 self._name,

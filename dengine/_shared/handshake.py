@@ -15,17 +15,19 @@ import os
 import socket
 import stat
 import struct
+import sys
 from collections.abc import Callable
 from typing import NamedTuple
 
 from dengine._model.interrupts import ignoring, pass_time_limit
 from dengine._model.names import SOCKET_FILE
-from dengine._system.backend import NO_SIGNAL, PORTABLE, peer_user
+from dengine._system.backend import PORTABLE
 from dengine._system.readiness import is_readable
 from dengine._system.unix import address_of
 from dengine.version import VERSION
 
 MAGIC = b"\0dengine"
+NO_SIGNAL = getattr(socket, "MSG_NOSIGNAL", 0)  # some builds of Python for macOS lack it
 PROTOCOL = 1
 LAYOUT = 2  # of the shared memory
 GREETING = struct.Struct("<8sI16s")
@@ -128,3 +130,14 @@ def receive(
             raise ConnectionResetError
         data += piece
     return data
+
+
+def peer_user(connection: socket.socket) -> list[int]:
+    """Return the uid and gid of the process at the other end of a Unix socket."""
+    if sys.platform == "darwin":  # struct xucred: version, uid, number of groups, groups
+        level, option = 0, socket.LOCAL_PEERCRED
+        layout = "4xI4xI60x"
+    else:  # struct ucred: pid, uid, gid
+        level, option = socket.SOL_SOCKET, socket.SO_PEERCRED
+        layout = "4xII"
+    return [*struct.unpack(layout, connection.getsockopt(level, option, struct.calcsize(layout)))]

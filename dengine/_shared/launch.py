@@ -23,9 +23,8 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
 from dengine._model.names import SOCKET_FILE, START_FILE
-from dengine._shared.handshake import WAIT_S
+from dengine._shared.handshake import NO_SIGNAL, WAIT_S
 from dengine._system import readiness
-from dengine._system.backend import NO_SIGNAL
 from dengine._system.files import Files
 from dengine._system.fork_hooks import call_after_fork
 from dengine._system.ownership import owner_of

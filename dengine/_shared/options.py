@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import json
-import logging
 import os
 import sys
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
-from dengine import config as configuration
+from dengine import _later as later
+from dengine._model.default_config import Section, default_table
 from dengine._model.interrupts import ignoring
 from dengine._model.names import HELPER_FILE
 from dengine._system.dirlock import printable
 from dengine._system.files import Files
-from dengine.config._load import as_table, environment_trusts_network, value_of
-from dengine.config._schema import FIELDS, STRATEGY, TRUSTED, show
 from dengine.errors import ConfigError
 
-log = logging.getLogger("dengine.shared")
+log = later.Logger("dengine.shared")
 
 # A process is not attached to a node that differs in one of these. Other differences are logged.
 ESSENTIAL = (
@@ -30,6 +28,7 @@ IGNORED = ("cluster.db_root_dir", "cluster.lock_timeout_ms")
 TO_CHANGE = "the options take effect once all processes have closed the store"
 # The settings that release 0.9 lacks. Its processes reject options that have one, so each is sent
 # only if it differs from its default.
+TRUSTED = "access.trusted_network"
 NEWER: tuple[str, ...] = (TRUSTED, "access.audit_prefixes", "access.audit_values")
 
 
@@ -52,7 +51,7 @@ class Options(NamedTuple):
         return {
             name: os.path.join(self.cwd, value)
             for name, value in flattened(self.settings)
-            if value and isinstance(value, str) and FIELDS[name].range == "path"
+            if value and isinstance(value, str) and later.config_schema.FIELDS[name].range == "path"
         }
 
     def save_paths(self, files: Files) -> None:
@@ -71,7 +70,7 @@ class Options(NamedTuple):
 
 def flattened(table: Mapping[str, object], prefix: str = "") -> Iterator[tuple[str, object]]:
     for name, value in table.items():
-        if prefix + name in FIELDS:
+        if prefix + name in later.config_schema.FIELDS:
             yield prefix + name, value
         else:
             assert isinstance(value, dict), f"unknown setting {prefix}{name}"
@@ -79,17 +78,13 @@ def flattened(table: Mapping[str, object], prefix: str = "") -> Iterator[tuple[s
 
 
 def options_of(
-    config: configuration.Config,
+    config: later.config.Config,
     from_directory: bool,
     machines: Mapping[str, object] | None,
     health: list[Any] | None = None,
 ) -> Options:
-    settings = as_table(config)
-    for name in NEWER:
-        if value_of(config, name) == FIELDS[name].default:
-            leave_out(settings, name)
-    if environment_trusts_network():  # a helper inherits that, and workers of 0.9 can still attach
-        leave_out(settings, TRUSTED)
+    is_default = isinstance(config, Section)
+    settings = default_table(config.cluster.db_root_dir) if is_default else table_of(config)
     settings["machines"] = {
         **settings["machines"],
         **{name: import_path(name, machine) for name, machine in (machines or {}).items()},
@@ -100,6 +95,18 @@ def options_of(
         cwd = "/"
     path = [os.path.join(cwd, each) for each in sys.path if isinstance(each, str)]
     return Options(settings, from_directory, health, path, cwd)
+
+
+def table_of(config: later.config.Config) -> dict[str, Any]:
+    settings = later.config_load.as_table(config)
+    for name in NEWER:
+        if later.config_load.value_of(config, name) == later.config_schema.FIELDS[name].default:
+            leave_out(settings, name)
+    if (
+        later.config_load.environment_trusts_network()
+    ):  # a helper inherits that, and workers of 0.9 can still attach
+        leave_out(settings, TRUSTED)
+    return settings
 
 
 def leave_out(table: dict[str, object], name: str) -> None:
@@ -134,7 +141,7 @@ def required(options: Options, given: tuple[str, ...] = ()) -> dict[str, object]
     values = options.values()
     defaults: dict[str, object] = {"health_port": None, "machines": {}}
     if options.from_directory:
-        defaults |= flattened(as_table(configuration.single(".")))
+        defaults |= flattened(later.config_load.as_table(later.config.single(".")))
     return {
         name: value
         for name, value in values.items()
@@ -149,16 +156,24 @@ def is_subset(part: object, whole: object) -> bool:
 
 def check_agreement(directory: str, wanted: Mapping[str, object], running: Options) -> None:
     """Raise ConfigError if the running node cannot stand in for the wanted one."""
+    if not wanted:
+        return
     # A node's options may leave out a setting that has its default.
-    values = {name: field.default for name, field in FIELDS.items()} | running.values()
+    values = {
+        name: field.default for name, field in later.config_schema.FIELDS.items()
+    } | running.values()
     for name, value in wanted.items():
         found = values.get(name)
         if found == value or (name == "machines" and is_subset(value, found)):
             continue
+        show = later.config_schema.show
         problem = (
             f"{printable(directory)} is already open with {name} = {show(found)}, not {show(value)}"
         )
-        if name.startswith(ESSENTIAL) or (name, value) == (STRATEGY, "DiskFirst"):
+        if name.startswith(ESSENTIAL) or (name, value) == (
+            later.config_schema.STRATEGY,
+            "DiskFirst",
+        ):
             raise ConfigError(
                 f"{problem}; open it with the same options everywhere, or close it "
                 "in all processes first"

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import msgpack
 
-from dengine._core.calls.store import as_bytes
+from dengine._core.calls.writes import as_bytes
 from dengine._core.shared.link import Disconnected, Link
 from dengine._core.shared.pool import start_stream
 from dengine._model.interrupts import watch_timeout

@@ -9,18 +9,18 @@ from __future__ import annotations
 import contextlib
 import errno
 import fcntl
-import logging
 import os
 import re
 import time
 from collections.abc import Iterator
 
+from dengine import _later as later
 from dengine._system.backend import PORTABLE
 from dengine._system.clock import monotonic
 from dengine._system.files import DIRECTORY_MODE, UNSUPPORTED, Files
 from dengine.errors import LockedError, StorageError
 
-log = logging.getLogger("dengine.lock")
+log = later.Logger("dengine.lock")
 
 RETRY_S = 0.05  # interval between attempts to acquire a lock
 MAX_TIMEOUT_S = 1_000_000

@@ -19,15 +19,13 @@ import traceback
 from contextvars import Context, copy_context
 from typing import TYPE_CHECKING, Any
 
-from msgspec import Struct
-
 from dengine._system.log_queue import LogQueue
+from dengine._system.rate_limiter import LogRateLimiter, with_count
 from dengine._system.stdio import write
 from dengine.errors import ConfigError
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Hashable
 
 LEVELS = ("debug", "info", "warning", "error")
 VARIABLE = "DENGINE_LOG"
@@ -55,83 +53,13 @@ LOGGERS = (
     "dengine.tls",
 )
 FLUSH_TIMEOUT_S = 1.0  # how long a blocking call or a closing node waits for the handlers
-PAUSE_S = 60.0  # the first interval between repeats
-LONGEST_PAUSE_S = 3600.0
-MAX_KEYS = 200  # maximum keys that a rate limiter remembers
-BURST = 10  # how often the same warning may be logged per PAUSE_S, across all loggers
+BURST = 10  # how often the same warning may be logged per minute, across all loggers
 CONTROLS = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f]")  # all but the tab
 
 
 def escaped(text: str) -> str:
     """Return `text` with escapes for control characters, which a terminal would obey."""
     return CONTROLS.sub(lambda found: repr(found[0])[1:-1], text)
-
-
-# ------------------------------------------------------------------------------------ rate limiting
-class _Entry(Struct):
-    since: float  # start of the current interval
-    burst: int
-    line: object
-    pause: float = PAUSE_S
-    times: int = 1  # times logged in this interval
-    suppressed: int = 0
-
-
-class LogRateLimiter:
-    """Logs a repeated message once, and then at increasing intervals with a count.
-
-    Call `due` on every occurrence, and `overdue` periodically so that the last occurrences are not
-    suppressed forever. There is no lock, so concurrent calls may miscount by one.
-    """
-
-    def __init__(self) -> None:
-        self._entries: dict[Hashable, _Entry] = {}
-
-    def due(self, key: Hashable, line: object = None, burst: int = 1) -> int | None:
-        """Record an occurrence. Return the count to report, or None to suppress it.
-
-        `burst` is the number of occurrences that are logged before suppression starts.
-        """
-        now = time.monotonic()
-        entry = self._entries.get(key)
-        if entry is None or (now >= entry.since + entry.pause and not entry.suppressed):
-            for oldest in list(self._entries)[: 1 + len(self._entries) - MAX_KEYS]:
-                self._entries.pop(oldest, None)
-            self._entries.pop(key, None)
-            self._entries[key] = _Entry(now, burst, line)
-            return 1
-        entry.line = line
-        if entry.times < burst:
-            entry.times += 1
-            return 1
-        entry.suppressed += 1
-        return self._next_interval(entry, now) if now >= entry.since + entry.pause else None
-
-    def overdue(self) -> list[tuple[Any, int]]:
-        """Return (latest line, count) for each suppressed message that is now due."""
-        now = time.monotonic()
-        return [
-            (entry.line, self._next_interval(entry, now))
-            for entry in list(self._entries.values())
-            if entry.suppressed and now >= entry.since + entry.pause
-        ]
-
-    def forget(self, key: Hashable) -> None:
-        """Forget a resolved problem, so that its suppressed occurrences are never logged."""
-        self._entries.pop(key, None)
-
-    def _next_interval(self, entry: _Entry, now: float) -> int:
-        times, entry.suppressed = entry.suppressed, 0
-        entry.times = entry.burst
-        entry.since = now
-        if entry.burst == 1:
-            entry.pause = min(2 * entry.pause, LONGEST_PAUSE_S)
-        return times
-
-
-def with_count(text: str, times: int) -> str:
-    """Return `text`, with the repeat count appended if it is more than one."""
-    return text if times == 1 else f"{text} ({times} times since it was last logged)"
 
 
 # ------------------------------------------------------------------------------ background delivery

@@ -6,15 +6,17 @@ import os
 import re
 import stat
 from collections.abc import Iterable
+from functools import partial
 
 from dengine._system.backend import PORTABLE
 from dengine._system.files import Files
 
-OWN_NAME = re.compile(
+OWN_NAME = (
     r"lock(\.holder)?|clock|deletions|dengine-(serve|helper)|admin\.token"
     r"|(meta|reserve)(\.new|\.lost)?|[0-9a-f]{16}\.(seg|snap)(\..*)?"
 )
 SUBDIRECTORIES = ("log", "snapshot")
+is_own = partial(re.fullmatch, OWN_NAME)
 
 
 def owner_of(found: os.stat_result | None) -> tuple[int, int] | None:
@@ -29,13 +31,13 @@ def chown_tree(files: Files, owner: tuple[int, int], new_directories: Iterable[s
     path = files.path
     uid, gid = owner
     try:
-        for name in filter(OWN_NAME.fullmatch, files.names()):
+        for name in filter(is_own, files.names()):
             chown_entry(name, files.fd, owner)
         for name in filter(files.stat, SUBDIRECTORIES):
             chown_entry(name, files.fd, owner)
             with files.opened(name) as directory:
                 if os.fstat(directory).st_uid == uid:  # a symlink could point anywhere
-                    for file in filter(OWN_NAME.fullmatch, os.listdir(directory)):
+                    for file in filter(is_own, os.listdir(directory)):
                         chown_entry(file, directory, owner)
         for each in filter(os.path.lexists, new_directories):
             chown_entry(each, None, owner)

@@ -20,7 +20,7 @@ import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from dengine._system.logs import LogRateLimiter, with_count
+from dengine._system.rate_limiter import LogRateLimiter, with_count
 from dengine._system.threads import start_thread
 
 if TYPE_CHECKING:

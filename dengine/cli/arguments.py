@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 import os
 import re
-from difflib import get_close_matches
 from itertools import islice
 from typing import Any
 
@@ -111,6 +110,8 @@ class Group(click.Group):
             names = self.list_commands(ctx)
             name = args[0].lower()
             synonym = SYNONYMS.get(name, "")
+            from difflib import get_close_matches  # rarely needed
+
             near = [synonym] if synonym in names else get_close_matches(name, names)
             if not near and name in ("rm", "remove") and "delete" in names:
                 near = ["delete"]

@@ -10,7 +10,6 @@ import shutil
 import tempfile
 
 import click
-from msgspec.structs import replace
 
 from dengine import config as configuration
 from dengine import errors
@@ -110,7 +109,9 @@ def read_without_meta(directory: str, found: Verification, setup: Setup) -> tupl
         for name in ("log", "snapshot"):
             os.symlink(os.path.join(os.path.abspath(directory), name), os.path.join(scratch, name))
         restore.rejoin(files, setup, newest_term(found), 0)
-        info = restore.describe(files, replace(setup, from_directory=False))
+        own = Setup(**vars(setup))
+        own.from_directory = False
+        info = restore.describe(files, own)
     return info["voters"], info["last"]
 
 

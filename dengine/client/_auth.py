@@ -9,10 +9,11 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import lru_cache
-from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from dengine import _later as later
 from dengine._model.names import CA, CERTIFICATE, KEY, TOKEN, TOKEN_FILE
+from dengine._system.clock import monotonic
 from dengine._system.hosts import is_loopback
 from dengine._system.text import read_text
 from dengine.errors import ConfigError
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from dengine.client._tls import TlsSocket
 
 File = str | os.PathLike[str]
+CHECK_S = 0.1  # between looks at a token's file
 
 
 class Credentials(NamedTuple):
@@ -44,12 +46,19 @@ class Credentials(NamedTuple):
         token = self.token
         if self.token_file:
             latest = latest_token(self)
-            if (now := stamp(self.token_file)) != latest.stamp:
+            if latest.is_due() and (now := stamp(self.token_file)) != latest.stamp:
                 with suppress(ConfigError):  # it is missing or empty while it is rewritten
                     token = read_token(self.token_file, now) or latest.token
+                    latest.changed_at = monotonic() if token != latest.token else latest.changed_at
                     latest.token, latest.stamp = token, now
             token = latest.token
         return f"Authorization: Bearer {token}\r\n" if token else ""
+
+    def has_changed_since(self, started: float) -> bool:
+        """Look at the token's file at once, after a request from that time was denied."""
+        latest = latest_token(self)
+        latest.checked_at = -CHECK_S
+        return bool(self.token_file and self.header) and latest.changed_at > started
 
     def scheme_for(self, host: str) -> str:
         """Return the scheme of an address that has none. The server has no say in it."""
@@ -112,6 +121,12 @@ class LatestToken:
     def __init__(self, token: str) -> None:
         self.token = token
         self.stamp = -1  # of the file at that time
+        self.checked_at = self.changed_at = -CHECK_S
+
+    def is_due(self) -> bool:
+        if is_due := (now := monotonic()) >= self.checked_at + CHECK_S:
+            self.checked_at = now
+        return is_due
 
 
 @contextmanager
@@ -158,7 +173,7 @@ def load_credentials(
     if token is None:
         token = os.environ.get(TOKEN, "").strip() or None
     if token is None and (file := os.environ.get(TOKEN_FILE)):
-        token = Path(file)
+        token = later.pathlib.Path(file)
     if certificate is None:
         own = os.environ.get(CERTIFICATE, "")
         key = os.environ.get(KEY, "")
@@ -166,7 +181,7 @@ def load_credentials(
     text = read_token(file, stamp(file)) if file else clean_token(str(token or ""))
     return Credentials(
         text,
-        file and str(Path(file).absolute()),
+        file and str(later.pathlib.Path(file).absolute()),
         os.fspath(os.environ.get(CA, "") if ca is None else ca),
         os.fspath(own or ""),
         os.fspath(key or ""),

@@ -6,9 +6,9 @@ import os
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
-from pathlib import Path
 from typing import Any, TypeVar
 
+from dengine import _later as later
 from dengine import errors
 from dengine._model.arguments import (
     check_timeout,
@@ -80,7 +80,7 @@ class BaseClient:
             "endpoints": [endpoint.url for endpoint in self._endpoints],
             "timeout": self._timeout,
             "silence": self._silence,
-            "token": Path(token_file) if token_file else token,
+            "token": later.pathlib.Path(token_file) if token_file else token,
             "ca": ca,
             "certificate": (certificate, key),
         }

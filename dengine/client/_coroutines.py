@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import TypeVar, overload
 
+from dengine import _later as later
 from dengine._api._async import AsyncDatabase
 from dengine._model.arguments import (
     Duration,
@@ -23,7 +24,6 @@ from dengine._model.types import (
     Item,
     Page,
 )
-from dengine._recipes.locks import fenced, fenced_count
 
 T = TypeVar("T")
 
@@ -158,7 +158,7 @@ class Coroutines(AsyncDatabase):
         if fence is None:
             return await self._commit(self._writes.add(key, n, ttl), timeout)
         add = {"add": {"key": check_key(key), "n": n, "ttl": seconds(ttl)}}
-        return await self._commit(fenced_count(self._writes, [add], fence), timeout)
+        return await self._commit(later.locks.fenced_count(self._writes, [add], fence), timeout)
 
     async def count(
         self,
@@ -220,5 +220,5 @@ class Coroutines(AsyncDatabase):
         if fence is None:
             return await self._commit(self._writes.txn(compare, then, otherwise), timeout)
         return await self._commit(
-            fenced(self._writes.txn, compare, then, otherwise, fence), timeout
+            later.locks.fenced(self._writes.txn, compare, then, otherwise, fence), timeout
         )

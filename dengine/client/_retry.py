@@ -517,7 +517,10 @@ class RetryLoop(Generic[T]):
         self.responded = address.endpoint, response.status
         if not is_result(response, request):
             problem = parse_error(response, request.write, address.url)
-            if self.fallback is None:  # otherwise the outcome is known
+            credentials = address.endpoint.credentials
+            if response.status in (401, 403) and credentials.has_changed_since(started):
+                self.record_failure(address, Reason("the token was replaced meanwhile"))
+            elif self.fallback is None:  # otherwise the outcome is known
                 self.on_problem(address, problem, response, now - started)
             return None
         self.latency.record(now - started)

@@ -18,7 +18,6 @@ from dengine._model.types import (
 )
 from dengine._recipes.blocking import run_blocking
 from dengine._recipes.interfaces import Batch, Watch
-from dengine._recipes.leases import Renewer
 from dengine._recipes.ranges import NoSet
 from dengine._system.readiness import is_readable, wait
 from dengine.client._auth import File
@@ -73,7 +72,7 @@ class Client(HttpBackend, Database):
         ca: File | None = None,
         certificate: File | tuple[File, File] | None = None,
     ) -> None:
-        self._renewer = Renewer()
+        self._renewers = {}
         super().__init__(endpoints, timeout, silence, token, ca, certificate)
 
     def __setstate__(self, arguments: dict[str, Any]) -> None:
@@ -89,7 +88,7 @@ class Client(HttpBackend, Database):
     def close(self) -> None:
         """Close idle connections now, and the others when their calls end."""
         self._close()
-        self._renewer.join()
+        self._join_renewer()
 
     # ------------------------------------------------------------------------------------ backend
     def _pop_any_key(self, key: bytes) -> bytes | None:

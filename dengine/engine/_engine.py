@@ -21,6 +21,7 @@ from collections.abc import (
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast
 
+from dengine import _later as later
 from dengine import config as configuration
 from dengine._api._async import AsyncDatabase
 from dengine._api.docstrings import copy_docstrings
@@ -150,6 +151,7 @@ class Engine(EngineBase, BaseEngine):
             raise TypeError("use Engine.open(directory or configuration) to create an Engine")
         if loop not in ("own", "current"):
             raise ValueError(f"loop must be 'own' or 'current', not {loop!r}")
+        later.load_all()  # a node outlives many deployments
         self.config: configuration.Config = settings
         """The node's configuration."""
         self._own_thread = loop == "own"

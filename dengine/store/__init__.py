@@ -16,14 +16,22 @@ import os
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, cast
 
-from dengine import config as configuration
-from dengine._system.paths import user_path
-from dengine.config._schema import FLUSH, STRATEGY
+from dengine import _later as later
+from dengine._model.default_config import as_section, default_table
+from dengine._system.paths import store_path, user_path
 from dengine.errors import ConfigError
-from dengine.store._unshared import Store, open_unshared
 
 if TYPE_CHECKING:
     from dengine._machines.base import Machine
+    from dengine.store._unshared import Store
+else:
+
+    def __getattr__(name):
+        """Import `Store` on demand, as a process that attaches to a node needs none of its own."""
+        if name != "Store":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return later.unshared.Store
+
 
 __all__ = ["Store", "open_store"]
 
@@ -31,10 +39,10 @@ __all__ = ["Store", "open_store"]
 def open_store(
     directory: str | bytes | os.PathLike[str] | os.PathLike[bytes],
     *,
-    strategy: configuration.Strategy | None = None,
+    strategy: later.config.Strategy | None = None,
     flush_policy: object = None,
     lock_timeout: float | None = None,
-    mmap: configuration.Mmap = "Auto",
+    mmap: later.config.Mmap = "Auto",
     machines: Mapping[str, Machine | type[Machine] | str] | None = None,
     shared: bool = False,
     count_downtime: bool | None = None,
@@ -83,32 +91,37 @@ def open_store(
         "limits.memory_bytes": memory_bytes,
         "cluster.count_downtime": None if count_downtime is None else bool(count_downtime),
     }
-    settings = _settings(path, is_member, strategy, flush_policy, given)
+    needs_schema = is_member or (shared and (strategy or machines or health_port) is not None)
+    settings = _settings(path, is_member, strategy, flush_policy, given, needs_schema)
     health = None if health_port is None else (health_host, health_port)
     if not shared:
         if health is not None:
             raise ConfigError("health_port requires shared=True, or an Engine")
-        return open_unshared(path, settings, lock_timeout, machines)
-    from dengine._shared.attachment import attachment_for  # an unshared store needs neither
-    from dengine.store._shared import SharedStore
-
-    chosen = (STRATEGY,) if strategy else ()
+        return later.unshared.open_unshared(path, settings, lock_timeout, machines)
+    chosen = (later.config_schema.STRATEGY,) if strategy else ()
     arguments = settings, not is_member, chosen, machines, health, lock_timeout
-    return cast(Store, SharedStore(attachment_for(*arguments)))
+    return cast("Store", later.shared.SharedStore(later.attachment.attachment_for(*arguments)))
 
 
 def _settings(
     path: str,
     is_member: bool,
-    strategy: configuration.Strategy | None,
+    strategy: later.config.Strategy | None,
     flush_policy: object,
     given: dict[str, object],
-) -> configuration.Config:
+    needs_schema: bool,
+) -> later.config.Config:
     """Return the configuration of a cluster member's file, or of a single node's directory."""
     if is_member:
-        return configuration.load(path, {STRATEGY: strategy, FLUSH: flush_policy, **given})
+        names = later.config_schema
+        return later.config.load(
+            path, {names.STRATEGY: strategy, names.FLUSH: flush_policy, **given}
+        )
     mode = "DiskFirst" if strategy is None else strategy
-    return configuration.single(path, flush_policy=flush_policy, overrides=given, strategy=mode)
+    has_options = any(each is not None for each in (flush_policy, *given.values()))
+    if not (needs_schema or has_options) and mode in ("DiskFirst", "MemFirst"):
+        return cast("later.config.Config", as_section(default_table(store_path(path), mode)))
+    return later.config.single(path, flush_policy=flush_policy, overrides=given, strategy=mode)
 
 
 def _open_readonly(path: str, lock_timeout: float, needs_node: bool) -> Store:

@@ -12,14 +12,13 @@ from collections.abc import (
 from typing import TYPE_CHECKING, Any, Self
 
 from dengine._api._sync import Database
-from dengine._core.calls.store import as_bytes
+from dengine._core.calls.writes import as_bytes
 from dengine._core.store.scan import Part
 from dengine._local.backend._sync import CoreBackend
 from dengine._local.ranges import Range
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import Bytes, Consistency
 from dengine._recipes.backend import RangePart
-from dengine._recipes.leases import Renewer
 from dengine.store._views import Items, Keys, PinnedRange, Values, View
 
 VIEWS: dict[str, type[View[Any]]] = {"items": Items, "keys": Keys, "values": Values}
@@ -28,7 +27,6 @@ VIEWS: dict[str, type[View[Any]]] = {"items": Items, "keys": Keys, "values": Val
 class BaseStore(CoreBackend, Database, MutableMapping[Any, bytes]):
     """The base class of unshared and shared stores."""
 
-    _renewer: Renewer
     _reads_latest = True  # a Store ignores the node's default consistency
 
     if TYPE_CHECKING:  # a Store's iterators are also the views of a mapping

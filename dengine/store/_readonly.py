@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import time
 from typing import TYPE_CHECKING, NoReturn, Self
 
-from dengine import config as configuration
+from dengine import _later as later
 from dengine._core.calls.store import LocalStore
 from dengine._core.node import downtime, readonly
+from dengine._model.default_config import as_section, default_table
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.names import SOCKET_FILE
 from dengine._node.datadir import read_meta, refuse_empty_member, setup_of
 from dengine._node.downtime import Downtime
 from dengine._node.holder_mark import watch_mark
-from dengine._recipes.leases import Renewer
 from dengine._system.dirlock import LockTimeout, printable, shared_lock
 from dengine._system.files import Files
 from dengine._system.ownership import SUBDIRECTORIES
@@ -25,7 +24,7 @@ from dengine.store._unshared import Store
 if TYPE_CHECKING:
     from dengine._core.node.driver import Driver
 
-log = logging.getLogger("dengine.store")
+log = later.Logger("dengine.store")
 
 
 class ReadOnlyStore(Store):
@@ -44,7 +43,7 @@ class ReadOnlyStore(Store):
         self = LocalStore.__new__(cls)
         self._take_loaded(driver)
         self._path = path
-        self._renewer = Renewer()
+        self._renewers = {}
         return self
 
     def __init__(self, path: str, lock_timeout: float) -> None:
@@ -107,7 +106,7 @@ def load(path: str, lock_timeout: float) -> Driver:
 
 def load_locked(files: Files) -> Driver:
     os.close(files.open("meta", os.O_RDONLY | os.O_NONBLOCK))
-    setup = setup_of(configuration.single(files.path), from_directory=True)
+    setup = setup_of(as_section(default_table(files.path)), from_directory=True)
     setup.history_bytes = 0
     setup.progress = lambda _: None
     # Git and some archives drop an empty directory.

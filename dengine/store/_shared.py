@@ -5,21 +5,18 @@ from __future__ import annotations
 import os
 from typing import Any
 
+from dengine import _later as later
+from dengine._api._sync import Database
 from dengine._api.docstrings import copy_docstrings
 from dengine._local.ranges import Range
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import Consistency
 from dengine._recipes.backend import RangePart, WatchedKeys
 from dengine._recipes.interfaces import Watch
-from dengine._recipes.leases import Renewer
 from dengine._shared.attachment import TIMEOUT_S, Attachment
 from dengine._shared.backend._sync import SharedBackend
 from dengine._shared.calls import open_attachment
-from dengine._shared.messages import StoreState
-from dengine._shared.pins import RemotePin, WholeRange
-from dengine._shared.streams import SharedWatch
 from dengine.store._base import VIEWS, BaseStore
-from dengine.store._unshared import Store
 from dengine.store._views import PinnedRange, View
 
 SNAPSHOT_S = 86_400.0
@@ -39,21 +36,23 @@ class SharedStore(SharedBackend, BaseStore):
         configured_s = options.settings["http"]["request_timeout_ms"] / 1000
         timeout = TIMEOUT_S if options.from_directory else configured_s
         self._attach(attachment, blocking=True, timeout=timeout, policy="linearizable")
-        self._renewer = Renewer()
+        self._renewers = {}
 
     def __repr__(self) -> str:
         state = "shared" if self._attachment.usable else "closed"
         return f"<dengine.Store {self._attachment.directory!r}: {state}>"
 
     def check(self) -> None:
+        """Raise ClosedError or ForkedError if the store is unusable."""
         self._attachment.check()
 
     def __len__(self) -> int:
-        return self._call("state", convert=StoreState._make).keys
+        return self._call("state", convert=later.messages.StoreState._make).keys
 
     @property
     def revision(self) -> int:
-        return self._call("state", convert=StoreState._make).revision
+        """The revision of the latest write."""
+        return self._call("state", convert=later.messages.StoreState._make).revision
 
     def _iterate(
         self,
@@ -65,26 +64,26 @@ class SharedStore(SharedBackend, BaseStore):
         view = VIEWS[part]
         if found := self._direct_range(of, view._part, consistency, timeout):
             rows, _ = found
-            return view(WholeRange(rows))
-        pin = RemotePin(self, timeout).take_with_page(of, view._part, consistency)
+            return view(later.pins.WholeRange(rows))
+        pin = later.pins.RemotePin(self, timeout).take_with_page(of, view._part, consistency)
         if pin.page is not None and pin.page.is_last:
-            return view(WholeRange(pin.page.rows))
+            return view(later.pins.WholeRange(pin.page.rows))
         return view(PinnedRange(pin, Range(*of)))
 
     def _watch(
         self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None
     ) -> Watch:
-        return SharedWatch(self, keys, since, previous, timeout)
+        return later.streams.SharedWatch(self, keys, since, previous, timeout)
 
     def snapshot(self) -> str:
+        """Write a snapshot and return the path of the file, which `dengine restore` accepts."""
         name = self._call("snapshot", convert=str, timeout=SNAPSHOT_S)
         self._attachment.check_directory()
         return os.path.join(self._attachment.directory, "snapshot", name)
 
     def close(self) -> None:
         self._attachment.close()
-        self._renewer.join()
+        self._join_renewer()
 
 
-Store.register(SharedStore)
-copy_docstrings(Store, SharedStore)
+copy_docstrings(Database, SharedStore)

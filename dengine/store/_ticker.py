@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 import weakref
 from contextlib import suppress
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING
 
+from dengine import _later as later
 from dengine._core.calls.leases import is_expiring
 from dengine._system.threads import start_thread
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from dengine._core.calls.store import LocalStore
     from dengine._node.downtime import Downtime
 
-log = logging.getLogger("dengine.store")
+log = later.Logger("dengine.store")
 TICK_S = 0.1
 BACKLOG_TICK_S = 0.0005  # while more keys have expired than one tick deletes
 

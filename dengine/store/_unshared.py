@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import logging
 import time
 import weakref
 from collections.abc import (
@@ -12,7 +11,7 @@ from collections.abc import (
 )
 from typing import TYPE_CHECKING, Any, Self
 
-from dengine import config as configuration
+from dengine import _later as later
 from dengine._api._sync import Database
 from dengine._api.docstrings import copy_docstrings
 from dengine._core.calls import leases
@@ -27,7 +26,6 @@ from dengine._node.no_machines import run_without_machines
 from dengine._node.snapshot_request import SnapshotRequest, newest_snapshot
 from dengine._recipes.backend import MachineCalls, QueuePosition, WatchedKeys
 from dengine._recipes.interfaces import MachineProxy, Watch
-from dengine._recipes.leases import Renewer
 from dengine._system.dirlock import LockTimeout
 from dengine._system.exit_hooks import after_exit_handlers
 from dengine._system.fork_hooks import check_fork, register
@@ -44,7 +42,7 @@ if TYPE_CHECKING:
     from dengine._machines.base import Machine
     from dengine._machines.sync_runner import ThreadRunner
 
-log = logging.getLogger("dengine.store")
+log = later.Logger("dengine.store")
 SNAPSHOT_POLL_S = 0.005  # polling interval while a snapshot is being written
 _open: weakref.WeakSet[Store] = weakref.WeakSet()
 
@@ -70,7 +68,7 @@ class Store(LocalStore, BaseStore):
     def __new__(
         cls,
         directory: Directory,
-        settings: configuration.Config | None = None,
+        settings: later.config.Config | None = None,
         machines: Mapping[str, Machine] | None = None,
     ) -> Self:
         """Open the store here, because using an instance without a core would crash Python."""
@@ -106,7 +104,7 @@ class Store(LocalStore, BaseStore):
         finally:
             for note in driver.core.warnings:
                 log.warning("%s", note)
-        self._renewer = Renewer()
+        self._renewers = {}
         self._runner = runner
         register(self)
         self._closed = False
@@ -117,10 +115,15 @@ class Store(LocalStore, BaseStore):
     def __init__(
         self,
         directory: Directory,
-        settings: configuration.Config,
+        settings: later.config.Config,
         machines: Mapping[str, Machine] | None = None,
     ) -> None:
         """Do nothing: `__new__` has opened the store."""
+
+    @classmethod
+    def __subclasshook__(cls, other: type) -> bool:
+        """A shared store is a Store too, but does not import this module."""
+        return (cls is Store and BaseStore in other.__mro__) or NotImplemented
 
     def __repr__(self) -> str:
         try:
@@ -216,7 +219,7 @@ class Store(LocalStore, BaseStore):
                 self._shut_down()
             self._directory.close()
             raise
-        self._renewer.join()
+        self._join_renewer()
 
     def _shut_down(self) -> None:
         self._disable()
@@ -254,7 +257,7 @@ copy_docstrings(Database, Store)
 
 def open_unshared(
     path: str,
-    settings: configuration.Config,
+    settings: later.config.Config,
     lock_timeout: float | None,
     machines: Mapping[str, Any] | None,
 ) -> Store:

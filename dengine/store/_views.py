@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import ItemsView, Iterable, KeysView, ValuesView
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from dengine._core.calls.store import as_bytes
+from dengine._core.calls.writes import as_bytes
 from dengine._core.store.scan import Part, Scan
 from dengine._local.ranges import Range
 from dengine._model.types import Bytes

@@ -9,7 +9,15 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
-from dengine._model.arguments import MAX_KEYS, Duration, Fence, LeaseOrId, check_range, pairs_of
+from dengine._model.arguments import (
+    MAX_KEYS,
+    NO_DEFAULT,
+    Duration,
+    Fence,
+    LeaseOrId,
+    check_range,
+    pairs_of,
+)
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import Consistency, public
 from dengine._recipes.backend._async import AsyncBackend
@@ -20,7 +28,6 @@ from dengine._values.codecs import decode_error
 from dengine.errors import ArgumentError, ConflictError, RequestError
 from dengine.typed._base import (
     BATCHED,
-    NO_DEFAULT,
     AsyncTransactionBase,
     AsyncTypedBase,
     TypedEntry,

@@ -24,7 +24,7 @@ from operator import length_hint
 from types import MappingProxyType, NoneType
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypedDict, TypeVar, get_args
 
-from dengine._model.arguments import check_key_list
+from dengine._model.arguments import NO_DEFAULT, check_key_list
 from dengine._model.names import WAITERS
 from dengine._model.types import PAGE_ITEMS, Event, Sealed, public
 from dengine._recipes.blocking import resolve, run_blocking
@@ -48,7 +48,6 @@ Row = TypeVar("Row", bound=bytes | Pair)
 # A reader takes `limit=`, and returns a new iterator over a range of the store.
 Reader = Callable[..., RangeIterator[Row]]
 AsyncReader = Callable[..., AsyncRangeIterator[Row]]
-NO_DEFAULT: Any = object()  # stands in for a value of any type
 # No iteration of these reads a store.
 BATCHED: tuple[type, ...] = Mapping, list, tuple, type({}.items())
 is_lock = re.compile(WAITERS + rb"[0-9a-f]{16}\Z").search

@@ -386,7 +386,7 @@ def test_setup_of_passes_every_setting_to_the_core(monkeypatch):
     """A field with a default would otherwise ignore its setting without any error."""
     not_settings = {"shrink_bytes", "shrink_us", "progress", "repair"}
     not_settings |= {"seed", "nonce", "jump"}
-    fields = {*datadir.Setup.__struct_fields__}
+    fields = {*datadir.Setup.__annotations__}
     monkeypatch.setattr(datadir, "Setup", dict)
     missing = fields - not_settings - datadir.setup_of(config.single("data")).keys()
     assert not missing, f"pass {missing} in setup_of, in dengine/_node/datadir.py"

@@ -11,7 +11,7 @@ import pytest
 from dengine import Client
 from dengine._server.gate import incidents
 from dengine._server.gate.incidents import Origin
-from dengine._system.logs import LogRateLimiter
+from dengine._system.rate_limiter import LogRateLimiter
 from tests.support.cluster import Cluster, eventually, free_ports, request
 
 WAIT_S = 20

@@ -1,6 +1,6 @@
 """Lazy imports: a program loads only what it needs, yet every public name is available."""
 
-import json
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -8,8 +8,12 @@ from pathlib import Path
 import pytest
 
 import dengine
+from dengine._model.default_config import as_section, default_table
+from dengine._node import datadir
+from dengine._shared.options import options_of
 from dengine.cli import COMMANDS, root
-from tests.support.cluster import ROOT
+from dengine.config import single
+from tests.support.cluster import ROOT, Cluster, free_ports
 
 # Each takes tens of milliseconds to import, and a client needs none of them.
 HEAVY = {"uvloop", "asyncio", "http.client", "email", "ssl", "msgspec", "prometheus_client", "rich",
@@ -18,13 +22,13 @@ HEAVY = {"uvloop", "asyncio", "http.client", "email", "ssl", "msgspec", "prometh
 
 def loaded(code: str) -> set[str]:
     done = subprocess.run(
-        [sys.executable, "-c", f"{code}\nimport json, sys\nprint(json.dumps([*sys.modules]))"],
+        [sys.executable, "-c", f"{code}\nimport sys\nprint(*sys.modules)"],
         cwd=ROOT,
         check=True,
         text=True,
         capture_output=True,
     )
-    return set(json.loads(done.stdout.splitlines()[-1]))
+    return set(done.stdout.splitlines()[-1].split())
 
 
 def core(modules: set[str]) -> set[str]:
@@ -86,20 +90,113 @@ def test_program_loads_only_what_it_needs(tmp_path: Path, code: str, unwanted: s
     assert not loaded(f"import dengine\npath = {str(tmp_path)!r}\n{code}") & unwanted
 
 
-@pytest.mark.parametrize("shared", [False, True])
-@pytest.mark.long
-def test_open_store_needs_no_more_modules(tmp_path: Path, shared: bool) -> None:
+SLOW = {"inspect", "logging", "msgspec", "dataclasses", "pathlib", "random", "dengine.config"}
+
+
+@pytest.mark.parametrize(
+    ("call", "most", "unwanted"),
+    [
+        ("dengine.open(closed)", 210, {*SLOW, "socket", "json"}),
+        ("dengine.connect(shared)", 150, {*SLOW, "dengine._core.node.driver"}),
+        ("dengine.connect(url)", 125, SLOW),
+    ],
+    ids=["open", "connect", "client"],
+)
+def test_short_script_imports_few_modules(tmp_path, call, most, unwanted) -> None:
+    """The limits have room for a few more modules, and for other versions of Python."""
+    dengine.open(tmp_path / "closed").close()
+    with Cluster(tmp_path, 1) as cluster:
+        node = cluster.nodes[1]
+        places = str(tmp_path / "closed"), str(node.data), f"http://127.0.0.1:{node.http}"
+        code = f"import dengine\nclosed, shared, url = {places}\nwith {call} as db: db['k'] = 'v'"
+        modules = loaded(code) - loaded("")
+    assert not modules & unwanted
+    assert len(modules) <= most
+
+
+@pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
+def test_prepared_defaults_are_those_of_the_schema(tmp_path, monkeypatch, strategy) -> None:
+    monkeypatch.setattr(datadir, "random_id", lambda: 1)
+    checked, table = single(tmp_path, strategy=strategy), default_table(str(tmp_path), strategy)
+    assert table == options_of(checked, True, None).settings
+    assert vars(datadir.setup_of(as_section(table))) == vars(datadir.setup_of(checked))
+
+
+def test_node_needs_no_more_modules_for_what_it_does_by_itself(tmp_path: Path) -> None:
     """By then the process may have dropped its privileges, or lost its installation."""
-    modules = loaded(f"""import dengine, logging, sys
-store = dengine.open({str(tmp_path)!r}, shared={shared})
+    with dengine.connect(tmp_path) as shared:
+        shared.add("count")  # a snapshot then has its session
+    loaded(f"""import dengine, os, sys, time
+store = dengine.open({str(tmp_path)!r})
 finders, sys.meta_path = sys.meta_path, []
-with store, store.lock("lock"), store.watch("k", timeout=30) as watch:
-    store.put("k", "v", ttl=60)
-    store.transact(lambda txn: txn.put("other", txn.get("k")))
-    next(watch), dict(store.items()), store.snapshot(), store.mirror("k").close()
-    logging.getLogger("dengine").warning("through the queue")
+with store:
+    store.put("k", "v", ttl=0.01)
+    while "k" in store:
+        time.sleep(0.01)
+    os.remove(store.snapshot())
+    store.snapshot()
 sys.meta_path = finders""")
-    assert "asyncio" not in modules
+
+
+FEATURES = """
+class Counter(dengine.Machine):
+    def __init__(self):
+        self.n = 0
+    @dengine.command
+    def add(self, when: datetime.datetime) -> int:
+        self.n += 1
+        return self.n
+
+def use(db):
+    with db, db.lock("lock"), db.lease() as lease, db.watch("k", timeout=30) as watch:
+        db.put("k", "v", lease=lease)
+        db.transact(lambda txn: txn.put("other", txn.get("k")))
+        db.typed("t/", list[int]).put("k", [1]), db.once("once", lambda: 1, int)
+        dengine.Cache(db, "c/").memoize(ttl=5)(abs)(-1)
+        next(watch), dict(db.items()), db.mirror("k").close(), db.holder("lock"), db.pop("other")
+
+async def use_async(db):
+    async with db, db.lock("lock"), db.typed("t/", list[int]).mirror():
+        await db.transact(lambda txn: txn.get("k"))
+
+use(dengine.open(f"{root}/own")), use(shared), use(dengine.Client(url))
+for db in dengine.Engine.open(f"{root}/own", health_port=port), dengine.AsyncClient(url):
+    asyncio.run(use_async(db))
+with dengine.open(f"{root}/machine", machines={"c": Counter()}) as store:
+    store.machine("c").add(datetime.datetime.now(datetime.UTC))
+    store.snapshot()
+dict(dengine.open(f"{root}/own", readonly=True))
+"""
+
+
+def installed_copy(tmp_path: Path) -> str:
+    """Return code that imports dengine from a copy, in tmp_path/site."""
+    shutil.copytree(ROOT / "dengine", tmp_path / "site/dengine")
+    return f"import sys\nsys.path[:1] = [{str(tmp_path / 'site')!r}]\nimport dengine\n"
+
+
+@pytest.mark.long
+def test_after_preload_every_feature_works_without_the_installation(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1) as cluster:
+        url, [port] = f"http://127.0.0.1:{cluster.nodes[1].http}", free_ports(1)
+        loaded(f"""{installed_copy(tmp_path)}
+import asyncio, datetime, shutil, sysconfig
+root, url, port = {str(tmp_path)!r}, {url!r}, {port}
+shared = dengine.connect(f"{{root}}/shared")
+dengine.preload()
+shutil.rmtree(f"{{root}}/site")
+sys.path[:] = [each for each in sys.path if each.startswith(sysconfig.get_path("stdlib"))]
+{FEATURES}""")
+
+
+@pytest.mark.long
+def test_late_import_from_another_release_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(subprocess.CalledProcessError) as raised:
+        loaded(f"""{installed_copy(tmp_path)}
+store = dengine.open({str(tmp_path / "data")!r})
+open(dengine.version.__file__, "w").write('VERSION = "9.0.0"')
+store.lock("lock")""")
+    assert "was replaced by another release" in raised.value.stderr
 
 
 @pytest.mark.long

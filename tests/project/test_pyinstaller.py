@@ -9,7 +9,7 @@ from dengine._pyinstaller import hook_directories
 from tests.project.test_imports import loaded
 from tests.support.cluster import ROOT
 
-FOUND_ANYWAY = {"collections", "msgspec", "dengine.errors", *sys.builtin_module_names}
+FOUND_ANYWAY = {"collections", "msgspec", "dengine", "dengine.errors", *sys.builtin_module_names}
 OPTIONAL = {"gevent"}
 
 
@@ -25,7 +25,7 @@ def test_the_hook_lists_the_imports_of_compiled_modules():
     }
     missing = imported - {*listed} - FOUND_ANYWAY - OPTIONAL
     assert not {name for name in missing if not name.startswith("dengine._core")}
-    assert "dengine._core.base.cython_runtime" in listed
+    assert "dengine._core.library" in listed
 
 
 def test_the_hook_lists_the_compiled_module_of_tomli():

@@ -355,7 +355,10 @@ def test_client_keeps_its_latest_token_while_the_file_is_rewritten(
     monkeypatch.chdir(tmp_path)
     with Client(secured.urls(), token=Path("token")) as client:
         monkeypatch.undo()
-        file.write_text(secured.create("second", "read"))
+        second = secured.create("second", "read")
+        with pytest.raises(errors.AccessError):
+            client.get("missing")
+        file.write_text(second)  # right after the client has looked at the file
         assert client.get("missing") is None
         file.write_text("")  # as during `dengine token new ... > token`
         assert client.get("missing") is None

@@ -2,11 +2,14 @@
 
 import asyncio
 import pickle
+from unittest.mock import patch
 
 import pytest
 from msgspec import msgpack
 
 import dengine
+from dengine._shared import machine_code
+from tests.shared.ledger import Ledger
 from tests.shared.wire import READ, Wire, call, frame
 from tests.support.engines import run
 
@@ -120,3 +123,13 @@ def test_rebuilt_pin_outlives_a_newer_one(store, path):
         store["k/0000"] = "new"
         assert wire.ask(call("pinned_entry", 2, revision, b"k/0000")).body == before
         assert msgpack.decode(before)[1] == b"old"
+
+
+def test_code_of_a_machine_is_compared_once_for_all_proxies(path):
+    """Comparing it takes twenty times as long as a command."""
+    with (
+        dengine.open(path, shared=True, machines={"ledger": Ledger}) as store,
+        patch.object(machine_code, "refusals", wraps=machine_code.refusals) as compared,
+    ):
+        assert [store.machine("ledger").pay(1) for _ in range(3)] == [1, 2, 3]
+    assert compared.call_count == 1

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from dengine._system import log_queue, logs
+from dengine._system import log_queue, logs, rate_limiter
 from tests.support.cluster import eventually
 from tests.support.processes import child, finish, in_fork
 
@@ -192,7 +192,7 @@ def test_every_logger_is_registered() -> None:
     named = {
         name
         for path in sources
-        for name in re.findall(r'getLogger\("(dengine[^"]*)"\)', path.read_text())
+        for name in re.findall(r'Logger\("(dengine[^"]*)"\)', path.read_text())
     }
     assert named == set(logs.LOGGERS)
 
@@ -206,7 +206,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
 
 
 def test_repeats_are_logged_with_backoff_and_a_count(clock: list[float]) -> None:
-    limiter, logged = logs.LogRateLimiter(), []
+    limiter, logged = rate_limiter.LogRateLimiter(), []
     for second in range(3600):
         times = limiter.due("a key", second)
         logged += [(second, times)] if times else [(second, n) for _, n in limiter.overdue()]
@@ -219,18 +219,18 @@ def test_repeats_are_logged_with_backoff_and_a_count(clock: list[float]) -> None
 
 
 def test_changes_are_logged_up_to_the_burst_limit(clock: list[float]) -> None:
-    limiter = logs.LogRateLimiter()
+    limiter = rate_limiter.LogRateLimiter()
     assert [limiter.due("link", i, burst=3) for i in range(5)] == [1, 1, 1, None, None]
     assert limiter.overdue() == []
-    clock[0] += logs.PAUSE_S
+    clock[0] += rate_limiter.PAUSE_S
     assert limiter.overdue() == [(4, 2)]
     limiter.due("link")
     limiter.forget("link")
-    clock[0] += logs.PAUSE_S
+    clock[0] += rate_limiter.PAUSE_S
     assert limiter.overdue() == []
-    for i in range(3 * logs.MAX_KEYS):
+    for i in range(3 * rate_limiter.MAX_KEYS):
         limiter.due(i)
-    assert len(limiter._entries) <= logs.MAX_KEYS
+    assert len(limiter._entries) <= rate_limiter.MAX_KEYS
 
 
 def test_errors_of_any_logger_are_rate_limited(slow: BlockingHandler) -> None:

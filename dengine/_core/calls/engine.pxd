@@ -10,8 +10,6 @@ from dengine._core.node.driver cimport Driver
 from dengine._core.store.kv cimport KV
 
 
-cdef object running_loop()                                      # raises RuntimeError
-cdef object running_loop_marker()
 cdef object error_of(Core core, int status)
 
 

@@ -4,7 +4,6 @@ dengine/_model/outcomes.py maps statuses to exceptions.
 """
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.list cimport PyList_GetSlice
-from cpython.object cimport PyObject
 from libc.stdint cimport uint8_t, uint32_t
 
 from dengine._core.base.histogram cimport count_instant
@@ -12,7 +11,8 @@ from dengine._core.base.interfaces cimport (CONFLICT, LINEARIZABLE, MISSING, NOT
                                             STOPPED, Item, Outcome, unlikely)
 from dengine._core.base.stopwatch cimport coarse_us
 from dengine._core.calls.arguments cimport microseconds, parse_policy
-from dengine._core.calls.future cimport done_future, pending_future
+from dengine._core.calls.future cimport (done_future, pending_future, running_loop,
+                                         running_loop_marker)
 from dengine._core.calls.writes cimport check_fork
 from dengine._core.node.queue cimport Queue, newest
 from dengine._core.store.command cimport DELETE, DELETE_IF, GET, TXN, has_key, text
@@ -30,40 +30,10 @@ from contextvars import ContextVar
 
 write_expires_ms = ContextVar("write_expires_ms", default=0)
 
-
-cdef extern from "Python.h":
-    PyObject *PyThreadState_GetDict() noexcept          # borrowed, as are its items
-    PyObject *PyDict_GetItemWithError(PyObject *, object) except? NULL
-
-cdef object get_running_loop = None
 cdef dict OUTCOME_NAMES = names_by_status(Status.__members__)           # Status -> outcome name
 cdef enum:
     MAX_GROUP = 256               # tasks resumed per loop iteration, so that other work gets to run
     PREFETCH_DISTANCE = 8                   # reads between prefetching an item and copying it
-
-
-cdef object running_loop_marker():
-    """Return asyncio's per-thread marker of the running loop, or None.
-
-    The same marker implies the same loop. This avoids get_running_loop(), which makes a system
-    call every time in CPython 3.11.
-    """
-    cdef PyObject *thread_dict = PyThreadState_GetDict()
-    cdef PyObject *marker = NULL
-    if thread_dict != NULL:
-        marker = PyDict_GetItemWithError(thread_dict, "__asyncio_running_event_loop__")
-    return None if marker == NULL else <object>marker
-
-
-cdef object running_loop():
-    global get_running_loop
-    if unlikely(get_running_loop is None):      # a Store loads this module, but not asyncio
-        from asyncio import get_running_loop
-    try:
-        return get_running_loop()
-    except RuntimeError:
-        raise RuntimeError("no running event loop; call an Engine from an `async def`, or use a "
-                           "blocking Store or Client") from None
 
 
 cdef class Mailbox:

@@ -55,3 +55,7 @@ cdef inline PendingFuture pending_future(LoopState loop_state):
     future.loop_state = loop_state
     future.pending = True
     return future
+
+
+cdef object running_loop()                                      # raises RuntimeError
+cdef object running_loop_marker()

@@ -17,8 +17,35 @@ cdef extern from "Python.h":
 
     bint PyCFunction_Check(object)
     object PyMethod_New(object function, object instance)
+    PyObject *PyThreadState_GetDict() noexcept          # borrowed, as are its items
+    PyObject *PyDict_GetItemWithError(PyObject *, object) except? NULL
 
 cdef object asyncio_module = None
+cdef object get_running_loop = None
+
+
+cdef object running_loop_marker():
+    """Return asyncio's per-thread marker of the running loop, or None.
+
+    The same marker implies the same loop. This avoids get_running_loop(), which makes a system
+    call every time in CPython 3.11.
+    """
+    cdef PyObject *thread_dict = PyThreadState_GetDict()
+    cdef PyObject *marker = NULL
+    if thread_dict != NULL:
+        marker = PyDict_GetItemWithError(thread_dict, "__asyncio_running_event_loop__")
+    return None if marker == NULL else <object>marker
+
+
+cdef object running_loop():
+    global get_running_loop
+    if get_running_loop is None:                # a Store loads this module, but not asyncio
+        from asyncio import get_running_loop
+    try:
+        return get_running_loop()
+    except RuntimeError:
+        raise RuntimeError("no running event loop; call an Engine from an `async def`, or use a "
+                           "blocking Store or Client") from None
 
 
 @cython.final

@@ -17,9 +17,9 @@ from contextvars import Context
 
 cimport cython
 
+from dengine._core.base.clock cimport now_us
 from dengine._core.base.sizes cimport BUFFERED, SMALL, TINY
 from dengine._core.calls.future cimport LoopState, PendingFuture, pending_future
-from dengine._core.http.server cimport now_us
 
 TINY_BYTES, SMALL_BYTES, BUFFERED_BYTES = TINY, SMALL, BUFFERED
 

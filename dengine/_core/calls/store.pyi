@@ -48,6 +48,3 @@ class LocalStore:
         """Reject all later calls."""
     def _after_fork(self) -> None:
         """Make every call raise `ForkedError`. Called in the child process after a fork."""
-
-def as_bytes(x: object) -> bytes:
-    """Convert a key or value to bytes. Raise TypeError unless it is bytes-like or str."""

@@ -486,8 +486,3 @@ cdef inline int check_usable(LocalStore store) except -1:
     if unlikely(not store.usable or store.core.failed is not None or store.core.kv.torn):
         store.raise_unusable()
     return 0
-
-
-def as_bytes(x):
-    """Convert a key or value to bytes. Raise TypeError unless it is bytes-like or str."""
-    return text(x)

@@ -65,3 +65,6 @@ def txn(
     compare: Operations = (), then: Operations = (), otherwise: Operations = ()
 ) -> Write[Outcome]:
     """Build a transaction. See Database.txn."""
+
+def as_bytes(x: object) -> bytes:
+    """Convert a key or value to bytes. Raise TypeError unless it is bytes-like or str."""

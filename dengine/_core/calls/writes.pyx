@@ -230,13 +230,13 @@ cdef int raise_failed_compare(object raw, object fence, list conditions) except 
     if fence is not None:
         if position == 0:
             name, token = fence_of(fence)
-            raise fence_error(as_bytes(name), token, raw.revision)
+            raise fence_error(key_bytes(name), token, raw.revision)
         position -= 1
     key, revision = conditions[position]
-    raise conflict(as_bytes(key), revision or 0, raw.revision)
+    raise conflict(key_bytes(key), revision or 0, raw.revision)
 
 
-cdef bytes as_bytes(object key):
+cdef bytes key_bytes(object key):
     return key.encode() if isinstance(key, str) else bytes(key)
 
 
@@ -307,3 +307,8 @@ cdef object convert_result(str name, object raw, object revision):
     if name == "keys":
         return [item[0] for item in raw]
     return raw
+
+
+def as_bytes(x):
+    """Convert a key or value to bytes. Raise TypeError unless it is bytes-like or str."""
+    return text(x)

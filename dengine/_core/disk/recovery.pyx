@@ -545,7 +545,7 @@ cdef int remove_stale(RecoveredLog found) except -1:
             io.rename(io.ctx, path, path + b".corrupt")     # keep it for inspection
         else:
             io.unlink(io.ctx, path)
-    return prealloc.check(-io.sync_dir(io.ctx, prealloc.directory), "synced")
+    return prealloc.check(-io.sync_dir(io.ctx, prealloc.directory), "synced") if found.stale else 0
 
 
 # ----------------------------------------------------------------------------------------- files

@@ -3,8 +3,9 @@
 The status, code and message of each problem come from the table in dengine/_model/outcomes.py and
 are pre-rendered at import. When a response is sent is up to server.pyx.
 """
-from email.utils import formatdate
 from http import HTTPStatus
+from time import time
+from wsgiref.handlers import format_date_time
 
 from msgspec.json import encode
 
@@ -278,7 +279,7 @@ def head_of(writer, response, size) -> bytes:
 
 
 cpdef int refresh_date() except -1:
-    cdef bytes now = formatdate(usegmt=True).encode()
+    cdef bytes now = format_date_time(time()).encode()
     memcpy(date, <const char *>now, sizeof(date))
     return 0
 

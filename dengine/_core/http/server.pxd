@@ -1,7 +1,6 @@
 # The HTTP protocol implementation: one Connection per socket and one HttpServer per port.
 cimport cython
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
-from posix.time cimport timespec
 
 from dengine._core.base.interfaces cimport Item, Waiter
 from dengine._core.http.access cimport Authorizer, Caller, Guard
@@ -10,15 +9,6 @@ from dengine._core.http.request cimport KINDS, Limits, RequestReader, RequestSin
 from dengine._core.http.response cimport PROBLEMS, LargeResponse, Out, Shape
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
-
-cdef extern from "system.h" nogil:
-    int CLOCK_BOOTTIME
-    int clock_gettime(int clock, timespec *now)
-
-cdef inline uint64_t now_us() noexcept nogil:
-    cdef timespec now
-    clock_gettime(CLOCK_BOOTTIME, &now)
-    return <uint64_t>now.tv_sec * 1000000 + <uint64_t>now.tv_nsec // 1000
 
 cdef enum:
     SLICE = 4096                # bytes parsed at once; all their requests are queued despite limits

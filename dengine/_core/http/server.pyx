@@ -20,6 +20,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport SIZE_MAX
 from libc.stdlib cimport free
 
+from dengine._core.base.clock cimport now_us
 from dengine._core.base.histogram cimport count_instant
 from dengine._core.base.interfaces cimport (CONFLICT, LEASE_GONE, LINEARIZABLE, MAX_KEY, MAX_VALUE,
                                             MISSING, NOT_PROPOSED, OK, OVERLOADED, STOPPED, Outcome,

@@ -6,13 +6,12 @@ classes, and send them to its process. Each call returns its result or, for an E
 cimport cython
 from libc.stdint cimport uint8_t, uint64_t
 
+from dengine._core.base.clock cimport now_us
 from dengine._core.base.interfaces cimport EVENTUAL, LINEARIZABLE, MAX_COMMAND, MAX_KEY, unlikely
 from dengine._core.calls.arguments cimport microseconds, parse_policy
-from dengine._core.calls.engine cimport running_loop, running_loop_marker
-from dengine._core.calls.future cimport done_future
+from dengine._core.calls.future cimport done_future, running_loop, running_loop_marker
 from dengine._core.calls.writes cimport WriteCalls
 from dengine._core.shared.channel cimport Channel
-from dengine._core.shared.clock cimport now_us
 from dengine._core.shared.direct cimport NodeMemory, Reading
 from dengine._core.shared.link cimport uses_gevent
 from dengine._core.shared.pool cimport Pool
@@ -24,10 +23,8 @@ from dengine._core.store.command cimport (DELETE, DELETE_IF, encode_grant, encod
 
 import time
 
-from msgspec import msgpack
-
+from dengine import _later as later
 from dengine._model.arguments import MAX_KEYS, check_keys
-from dengine._values.models import encode_argument
 from dengine._model.outcomes import failure
 from dengine._model.types import Entry
 
@@ -36,7 +33,6 @@ cdef enum:
     RANGE_READS = 16            # what a range counts as
 
 cdef NodeMemory NO_MEMORY = NodeMemory()
-cdef object pack = msgpack.Encoder(enc_hook=encode_argument).encode
 cdef object new_tuple = tuple.__new__
 cdef Py_ssize_t max_keys = MAX_KEYS
 
@@ -267,3 +263,11 @@ cdef bint is_key_list(object keys) noexcept:
         if type(key) is not bytes or len(<bytes>key) == 0:
             return False
     return True
+
+
+cdef bytes pack(tuple call):
+    return later.msgpack.encode(call, enc_hook=encode_argument)
+
+
+def encode_argument(value):
+    return later.models.encode_argument(value)

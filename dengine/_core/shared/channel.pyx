@@ -2,8 +2,8 @@
 cimport cython
 from libc.stdint cimport UINT32_MAX, uint64_t
 
+from dengine._core.base.clock cimport now_us
 from dengine._core.calls.future cimport pending_future
-from dengine._core.shared.clock cimport now_us
 from dengine._core.shared.pool cimport encode_call
 from dengine._core.shared.request cimport GRACE_US, NEVER
 from dengine._core.shared.wire cimport ResponseHead

@@ -9,9 +9,9 @@ from posix.mman cimport (MAP_FAILED, MAP_FIXED, MAP_SHARED, PROT_NONE, PROT_READ
 from posix.resource cimport RLIM_INFINITY, RLIMIT_AS, getrlimit, rlimit
 from posix.stat cimport fstat, struct_stat
 
+from dengine._core.base.clock cimport now_us
 from dengine._core.base.fields cimport order_of
 from dengine._core.base.interfaces cimport EVENTUAL, MAX_KEY, MAX_VALUE, Item, likely, unlikely
-from dengine._core.shared.clock cimport now_us
 from dengine._core.store.kv cimport (BUCKET_SLOTS, DIRECTORY_BITS, MAX_VALUES_BYTES, Bucket, Slot,
                                      hash_of)
 from dengine._core.store.published cimport PIN_SLOTS, begin_read, copy_once, end_read, load_acquire

@@ -9,16 +9,15 @@ from posix.stat cimport S_ISSOCK, fstat, struct_stat
 from posix.time cimport timeval
 from posix.unistd cimport close
 
+from dengine._core.base.clock cimport now_us
 from dengine._core.base.interfaces cimport CONFLICT, unlikely
 from dengine._core.base.memory cimport grown
-from dengine._core.shared.clock cimport now_us
 from dengine._core.shared.polling cimport POLL_US, count_poll, may_poll
 
 import os
 from sys import modules
 
-from msgspec import msgpack
-
+from dengine import _later as later
 from dengine._model.remote_errors import unpack_error
 from dengine._system.backend import PORTABLE
 
@@ -191,4 +190,6 @@ cdef class Link:
         self.shrink()
         if failed:
             raise unpack_error(body)
-        return msgpack.decode(body)
+        if body in (b"\xc2", b"\xc3"):          # closing a store needs no more of MessagePack
+            return body == b"\xc3"
+        return later.msgpack.decode(body)

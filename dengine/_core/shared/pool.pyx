@@ -3,17 +3,16 @@ cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING
 from libc.stdint cimport uint64_t
 
+from dengine._core.base.clock cimport now_us
 from dengine._core.base.interfaces cimport LINEARIZABLE, OVERLOADED, unlikely
 from dengine._core.calls.writes cimport check_fork, has_forked
-from dengine._core.shared.clock cimport now_us
 from dengine._core.shared.polling cimport POLL_US
 from dengine._core.shared.request cimport GRACE_US, NEVER
 from dengine._core.shared.wire cimport CALL, WRITE, RequestHead, ResponseHead, SessionFields
 
 import time
 
-from msgspec import msgpack
-
+from dengine import _later as later
 from dengine._core.shared.link import Disconnected
 from dengine.errors import Error, UnavailableError
 
@@ -22,7 +21,6 @@ cdef enum:
     RETRY_US = 5000000          # the least time for a retry, as this process may have been paused
 
 cdef double OVERLOADED_S = 0.005
-cdef object pack = msgpack.Encoder().encode
 cdef uint64_t last_pin = 0
 
 
@@ -147,7 +145,7 @@ cdef class PinId:
     def __del__(self):
         cdef Pool pool = self.pool
         if pool is not None and pool.usable and not has_forked:
-            pool.notices.append(pack(("unpin", (self.id,))))
+            pool.notices.append(later.msgpack.encode(("unpin", (self.id,))))
             if pool.idle and (<Link>pool.idle[len(pool.idle) - 1]).is_open():
                 pool.release(pool.idle.pop())
             if pool.notices and pool.channels:

@@ -4,23 +4,21 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.stdint cimport UINT64_MAX
 from libc.string cimport memcpy
 
+from dengine._core.base.clock cimport now_us
 from dengine._core.base.interfaces cimport CONFLICT, OK, unlikely
-from dengine._core.shared.clock cimport now_us
 from dengine._core.shared.link cimport body_of
 from dengine._core.shared.wire cimport CALL, READ, RequestHead, SessionFields
 from dengine._core.store.published cimport load_acquire
 
 import os
 
-from msgspec import msgpack
-
+from dengine import _later as later
 from dengine._model.types import Entry
 from dengine._core.calls.writes import txn_result
 from dengine._model.outcomes import conflict, failure
 from dengine._model.remote_errors import unpack_error
 from dengine.errors import NoSpaceError, NotProposedError, OutcomeUnknownError
 
-cdef object unpack = msgpack.Decoder().decode
 cdef str NO_RESPONSE = "the process that runs the store did not respond in time"
 
 
@@ -98,3 +96,7 @@ cdef class Request:
             return cause
         return failure("NO_LEADER" if self.retry == ALWAYS else "PROPOSED_NOTHING",
                        what=NO_RESPONSE)
+
+
+cdef inline object unpack(bytes data):
+    return later.msgpack.decode(data)

@@ -9,6 +9,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
+from dengine._core.base.clock cimport now_us
 from dengine._core.base.histogram cimport count_instant
 from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, LINEARIZABLE, MAX_COMMAND, MISSING,
                                             OK, Item, Outcome, Waiter, unlikely)
@@ -16,7 +17,6 @@ from dengine._core.base.sizes cimport BUFFERED, SMALL
 from dengine._core.calls.engine cimport error_of
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
-from dengine._core.shared.clock cimport now_us
 from dengine._core.shared.link cimport receive_until
 from dengine._core.shared.polling cimport POLL_US, Polling, count_poll, may_poll
 from dengine._core.shared.wire cimport (CALL, CALL_FAILED, READ, WRITE, RequestHead, ResponseHead,

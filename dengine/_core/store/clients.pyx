@@ -3,20 +3,21 @@ cimport cython
 
 from dengine._core.base.interfaces cimport UNKNOWN
 
-from msgspec import msgpack
-
+from dengine import _later as later
 from dengine.errors import FormatError
 
 cdef enum:
     SESSION_BYTES = 56          # encoded, at most, without the results
 
-cdef object pack = msgpack.Encoder().encode
+cdef object msgpack = None      # loaded with the first session, which most stores never have
 
 
 @cython.final
 @cython.no_gc
 cdef class ClientSession:
-    pass
+    def __cinit__(self):
+        global msgpack
+        msgpack = later.msgpack
 
 
 @cython.final
@@ -49,7 +50,7 @@ cdef class ClientSessions:
         session.outcome = outcome[0]
         self.drop_results(session)
         if results is not None:
-            session.results = pack(results)
+            session.results = msgpack.encode(results)
             self.kept_bytes += len(session.results)
             if self.kept_bytes > MAX_KEPT_BYTES + <size_t>len(session.results):
                 self.drop_old_results()
@@ -81,7 +82,7 @@ cdef class ClientSessions:
         cdef ClientSession s
         if not self.by_id:
             return b""
-        return pack((self.horizon, [
+        return msgpack.encode((self.horizon, [
             (id, s.sequence, s.index, s.outcome.status, s.outcome.revision, s.outcome.number,
              s.results) for id, s in self.by_id.items()]))
 
@@ -92,7 +93,7 @@ cdef ClientSessions clients_from(list pieces):
     if not pieces:
         return clients
     try:
-        clients.horizon, rows = msgpack.decode(b"".join(pieces))
+        clients.horizon, rows = later.msgpack.decode(b"".join(pieces))
         for row in rows:
             s = ClientSession.__new__(ClientSession)
             (id, s.sequence, s.index, s.outcome.status, s.outcome.revision, s.outcome.number,

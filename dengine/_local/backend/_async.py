@@ -8,22 +8,19 @@ from abc import abstractmethod
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING
 
+from dengine import _later as later
 from dengine._core.calls import writes
 from dengine._local.ranges import Range
-from dengine._local.read_view import AsyncPinReader
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS, Bytes, Consistency, Item
-from dengine._recipes.async_takes import EVENT_WAIT_S, take
 from dengine._recipes.backend import Writes
 from dengine._recipes.backend._async import AsyncBackend
 from dengine._recipes.blocking import resolve
-from dengine._recipes.deletions import delete_in_chunks
-from dengine._recipes.feeds import State
 from dengine._recipes.interfaces import AsyncBatch, AsyncWatch
-from dengine._recipes.transact._async import AsyncReader
 
 if TYPE_CHECKING:
     from dengine._local.interfaces import AsyncReadablePin
+    from dengine._recipes.transact._async import AsyncReader
 
 AsyncBatch.register(writes.AsyncBatch)
 
@@ -50,7 +47,7 @@ class AsyncCoreBackend(AsyncBackend):
         def delete(count: int) -> Awaitable[int]:
             return self._commit(writes.clear(prefix, start, end, count), timeout)
 
-        return self._run(delete_in_chunks(delete, limit))
+        return self._run(later.deletions.delete_in_chunks(delete, limit))
 
     async def _count_without_locks(self, of: RangeArguments) -> int:
         scan = Range(*of).scan(await self._pin())
@@ -58,21 +55,25 @@ class AsyncCoreBackend(AsyncBackend):
 
     def _take(self, key: bytes) -> Awaitable[bytes | None]:
         def watch(revision: int) -> AsyncWatch:
-            return self._watch((key, None, None, None), revision, True, EVENT_WAIT_S)
+            return self._watch(
+                (key, None, None, None), revision, True, later.async_takes.EVENT_WAIT_S
+            )
 
-        return take(self, key, watch)
+        return later.async_takes.take(self, key, watch)
 
     async def _reader(self, timeout: float | None) -> tuple[AsyncReader, bool]:
-        return AsyncPinReader(await self._pin(consistency="linearizable", timeout=timeout)), True
+        return later.read_view.AsyncPinReader(
+            await self._pin(consistency="linearizable", timeout=timeout)
+        ), True
 
-    async def _read_mirror(self, prefix: bytes, consistency: Consistency) -> State:
+    async def _read_mirror(self, prefix: bytes, consistency: Consistency) -> later.feeds.State:
         pin = await self._pin(consistency=consistency)
         scan = pin.scan(prefix)
         items: dict[bytes, bytes] = {}
         while page := await resolve(scan.take(PAGE_ITEMS, PAGE_BYTES)):  # others run between pages
             items.update(page)
             await asyncio.sleep(0)  # async only
-        return State(items, pin.revision)
+        return later.feeds.State(items, pin.revision)
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch:
         return self._watch((key, None, None, None), since, False, timeout)

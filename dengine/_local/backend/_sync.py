@@ -5,21 +5,18 @@ from __future__ import annotations
 from abc import abstractmethod
 from typing import TYPE_CHECKING
 
+from dengine import _later as later
 from dengine._core.calls import writes
 from dengine._local.ranges import Range
-from dengine._local.read_view import PinReader
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS, Bytes, Consistency, Item
 from dengine._recipes.backend import Writes
 from dengine._recipes.backend._sync import Backend
-from dengine._recipes.deletions import delete_in_chunks
-from dengine._recipes.feeds import State
 from dengine._recipes.interfaces import Batch, Watch
-from dengine._recipes.takes import EVENT_WAIT_S, take
-from dengine._recipes.transact._sync import Reader
 
 if TYPE_CHECKING:
     from dengine._local.interfaces import ReadablePin
+    from dengine._recipes.transact._sync import Reader
 
 Batch.register(writes.Batch)
 
@@ -46,7 +43,7 @@ class CoreBackend(Backend):
         def delete(count: int) -> int:
             return self._commit(writes.clear(prefix, start, end, count), timeout)
 
-        return self._run(delete_in_chunks(delete, limit))
+        return self._run(later.deletions.delete_in_chunks(delete, limit))
 
     def _count_without_locks(self, of: RangeArguments) -> int:
         scan = Range(*of).scan(self._pin())
@@ -54,20 +51,22 @@ class CoreBackend(Backend):
 
     def _take(self, key: bytes) -> bytes | None:
         def watch(revision: int) -> Watch:
-            return self._watch((key, None, None, None), revision, True, EVENT_WAIT_S)
+            return self._watch((key, None, None, None), revision, True, later.takes.EVENT_WAIT_S)
 
-        return take(self, key, watch)
+        return later.takes.take(self, key, watch)
 
     def _reader(self, timeout: float | None) -> tuple[Reader, bool]:
-        return PinReader(self._pin(consistency="linearizable", timeout=timeout)), True
+        return later.read_view.PinReader(
+            self._pin(consistency="linearizable", timeout=timeout)
+        ), True
 
-    def _read_mirror(self, prefix: bytes, consistency: Consistency) -> State:
+    def _read_mirror(self, prefix: bytes, consistency: Consistency) -> later.feeds.State:
         pin = self._pin(consistency=consistency)
         scan = pin.scan(prefix)
         items: dict[bytes, bytes] = {}
         while page := scan.take(PAGE_ITEMS, PAGE_BYTES):  # others run between pages
             items.update(page)
-        return State(items, pin.revision)
+        return later.feeds.State(items, pin.revision)
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> Watch:
         return self._watch((key, None, None, None), since, False, timeout)

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Coroutine, Iterable, Mapping
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from dengine._model.arguments import Fence, RangeArguments
 from dengine._model.types import Bytes, Consistency, Entry, Item, Page, Write
 from dengine._recipes.backend import MachineCalls, QueuePosition, RangePart, WatchedKeys, Writes
 from dengine._recipes.blocking import run_blocking
-from dengine._recipes.feeds import State
 from dengine._recipes.interfaces import Batch, RangeIterator, Watch
-from dengine._recipes.transact._sync import Reader
+
+if TYPE_CHECKING:
+    from dengine._recipes.feeds import State
+    from dengine._recipes.transact._sync import Reader
 
 T = TypeVar("T")
 

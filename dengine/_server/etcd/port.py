@@ -23,7 +23,7 @@ from dengine._server.etcd.native import (
 from dengine._server.gate.incidents import address_of
 from dengine._server.http.routes import Routes
 from dengine._server.route_table import HEALTH, protected
-from dengine._system.logs import LogRateLimiter, with_count
+from dengine._system.rate_limiter import LogRateLimiter, with_count
 from dengine.config._schema import HISTORY_BYTES
 
 if TYPE_CHECKING:

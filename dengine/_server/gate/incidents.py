@@ -23,7 +23,7 @@ from dengine._model.outcomes import LIMIT_CODES
 from dengine._model.status_text import size
 from dengine._security import audit
 from dengine._security.tokens import redacted
-from dengine._system.logs import LogRateLimiter, with_count
+from dengine._system.rate_limiter import LogRateLimiter, with_count
 
 COSTLY_BYTES = 128 << 10  # of a request or a response
 COSTLY_KEYS = 100_000  # in a count

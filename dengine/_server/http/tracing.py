@@ -21,7 +21,7 @@ from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExporter
 from opentelemetry.util.types import AttributeValue
 
 from dengine._server.route_table import template_of
-from dengine._system.logs import LogRateLimiter, with_count
+from dengine._system.rate_limiter import LogRateLimiter, with_count
 from dengine._system.threads import start_thread
 from dengine.version import VERSION
 

@@ -25,8 +25,7 @@ from dengine._node.datadir import SOCKET_BACKLOG
 from dengine._node.transport import Listener, listen
 from dengine._server.shared.calls import Calls, Handle, ServerState
 from dengine._server.shared.memory import read_only_copy
-from dengine._shared.handshake import GREETING, MAGIC, PROTOCOL, WELCOME, layout
-from dengine._system.backend import peer_user
+from dengine._shared.handshake import GREETING, MAGIC, PROTOCOL, WELCOME, layout, peer_user
 from dengine._system.dirlock import unshareable
 from dengine.version import VERSION
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 
-from dengine._core.calls.store import as_bytes
+from dengine import _later as later
+from dengine._core.calls.writes import as_bytes
 from dengine._core.shared.calls import StoreCalls
 from dengine._core.store.scan import Part
 from dengine._local.backend._sync import CoreBackend
@@ -13,14 +14,11 @@ from dengine._model.arguments import RangeArguments
 from dengine._model.types import PAGE_ITEMS, Bytes, Consistency, Item, Page, item_of
 from dengine._recipes.backend import QueuePosition
 from dengine._recipes.interfaces import MachineProxy
-from dengine._recipes.transact._sync import Reader
 from dengine._shared.calls import SharedHandle, SharedMachine, machine_class
-from dengine._shared.messages import page_of
-from dengine._shared.pins import RemotePin
-from dengine._shared.readers._sync import SharedReader
 
 if TYPE_CHECKING:
     from dengine._machines.base import Machine
+    from dengine._recipes.transact._sync import Reader
 
 MAX_POSITION_S = 60  # for reading the position in a lock's queue, however long the lock may wait
 
@@ -30,8 +28,8 @@ class SharedBackend(SharedHandle, StoreCalls, CoreBackend):
 
     def _pin(
         self, *, consistency: Consistency | None = None, timeout: float | None = None
-    ) -> RemotePin:
-        return RemotePin(self, timeout).take(consistency)
+    ) -> later.pins.RemotePin:
+        return later.pins.RemotePin(self, timeout).take(consistency)
 
     def _item(
         self, key: Bytes, consistency: Consistency | None, timeout: float | None
@@ -53,15 +51,17 @@ class SharedBackend(SharedHandle, StoreCalls, CoreBackend):
                 # The next page starts at the extra key. In reverse it ends before this one's last.
                 bound, _ = rows[size - 1] if reverse else rows[size]
             return self._finished(Page(rows[:size], revision, bound))
-        return self._call("scan", of, convert=page_of, consistency=consistency, timeout=timeout)
+        return self._call(
+            "scan", of, convert=later.messages.page_of, consistency=consistency, timeout=timeout
+        )
 
     def _reader(self, timeout: float | None) -> tuple[Reader, bool]:
-        return SharedReader(self, timeout, False), True
+        return later.readers.SharedReader(self, timeout, False), True
 
     def _first_reader(self, timeout: float | None) -> tuple[Reader, bool]:
         if not self._attachment.node.is_mapped:
             return self._reader(timeout)
-        reader = SharedReader(self, timeout, self._attachment.has_history)
+        reader = later.readers.SharedReader(self, timeout, self._attachment.has_history)
         return self._finished((reader, True))
 
     def _renew(self, ids: Collection[int], timeout: float) -> list[int]:

@@ -8,19 +8,14 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from dengine import _later as later
 from dengine import errors
 from dengine._api._async import AsyncDatabase
 from dengine._model.arguments import RangeArguments, check_consistency, check_keys
 from dengine._model.outcomes import OUTCOMES, values_too_large
 from dengine._model.types import Bytes, Consistency, Entry, Item, Page
-from dengine._recipes.async_takes import EVENT_WAIT_S, take
 from dengine._recipes.backend import QueuePosition, RangePart, WatchedKeys, Writes
-from dengine._recipes.deletions import delete_in_chunks
-from dengine._recipes.feeds import State
 from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch, MachineProxy
-from dengine._recipes.locks import RETRY_DELAY_S
-from dengine._recipes.transact import Bounds, KeyValue, Read
-from dengine._recipes.transact._async import AsyncReader
 from dengine.client._base import BaseClient
 from dengine.client._commands import kv, leases, ranges, txn
 from dengine.client._commands.kv import Request
@@ -87,7 +82,7 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
 
         if timeout is not None:  # it covers the whole call, so the node makes the commits
             return await delete(limit)
-        return await self._run(delete_in_chunks(delete, limit))
+        return await self._run(later.deletions.delete_in_chunks(delete, limit))
 
     async def _take(self, key: bytes) -> bytes | None:
         """A lost response is common here, so this first makes sure that it can watch the key."""
@@ -95,7 +90,9 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
         def watch(revision: int) -> AsyncWatch:
             state.skip_to(revision)
             return self._open_watch(
-                state, lambda each: self._drive(each, EVENT_WAIT_S), EVENT_WAIT_S
+                state,
+                lambda each: self._drive(each, later.async_takes.EVENT_WAIT_S),
+                later.async_takes.EVENT_WAIT_S,
             )
 
         with closing(WatchState(key, None, None, None, None, True, self._silence)) as state:
@@ -105,7 +102,7 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
                 raise errors.NotProposedError(f"nothing was changed, because {error}") from None
             if state.stream is None:
                 raise errors.NotProposedError("nothing was changed, because the watch has ended")
-            return await take(self, key, watch)
+            return await later.async_takes.take(self, key, watch)
 
     # -------------------------------------------------------------------------------------- reads
     def _get(
@@ -159,12 +156,14 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
     ) -> Awaitable[Page]:
         return self._request(ranges.page(ranges.bounds_of(of, consistency)), timeout)
 
-    async def _reader(self, timeout: float | None) -> tuple[AsyncReader, bool]:
+    async def _reader(
+        self, timeout: float | None
+    ) -> tuple[later.transactions_async.AsyncReader, bool]:
         return AsyncClientReader(self, timeout), False
 
     async def _read_entries(
-        self, bounds: Bounds, limit: int | None, timeout: float | None
-    ) -> tuple[list[KeyValue], int]:
+        self, bounds: later.transact.Bounds, limit: int | None, timeout: float | None
+    ) -> tuple[list[later.transact.KeyValue], int]:
         selected = ranges.bounds(*bounds, limit, False, "linearizable")
         return await self._read_all(ranges.entries(selected), timeout)
 
@@ -175,10 +174,10 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
         state = WatchState(*keys, since, previous, self._silence)
         return self._open_watch(state, lambda request: self._request(request, None), timeout)
 
-    async def _read_mirror(self, prefix: bytes, consistency: Consistency) -> State:
+    async def _read_mirror(self, prefix: bytes, consistency: Consistency) -> later.feeds.State:
         selected = ranges.bounds(prefix, b"", b"", None, False, consistency)
         items, revision = await self._read_all(ranges.items(selected), None)
-        return State(dict(items), revision, self._generation())
+        return later.feeds.State(dict(items), revision, self._generation())
 
     def _generation(self) -> int:
         return self._endpoints[0].cluster.changes
@@ -225,7 +224,7 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
     def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch:
         """The watch ends with its connection, so it leaves the open one for taking the lock."""
         state = WatchState(key, None, None, None, since, False, self._silence)
-        seconds = max(RETRY_DELAY_S, min(self._latency.slow_s, timeout))
+        seconds = max(later.locks.RETRY_DELAY_S, min(self._latency.slow_s, timeout))
         return self._open_watch(
             state,
             lambda request: self._drive(request._replace(own_connection=True), seconds),
@@ -243,10 +242,12 @@ class AsyncClientReader:
         self._client = client
         self._timeout = timeout
 
-    async def entry(self, key: bytes) -> Read | None:
+    async def entry(self, key: bytes) -> later.transact.Read | None:
         found = await self._client._entry(key, "linearizable", self._timeout)
         return None if found is None else (key, found.value, found.mod_revision)
 
-    async def range(self, bounds: Bounds, limit: int | None) -> list[KeyValue]:
+    async def range(
+        self, bounds: later.transact.Bounds, limit: int | None
+    ) -> list[later.transact.KeyValue]:
         entries, _ = await self._client._read_entries(bounds, limit, self._timeout)
         return entries

@@ -7,19 +7,14 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from dengine import _later as later
 from dengine import errors
 from dengine._api._sync import Database
 from dengine._model.arguments import RangeArguments, check_consistency, check_keys
 from dengine._model.outcomes import OUTCOMES, values_too_large
 from dengine._model.types import Bytes, Consistency, Entry, Item, Page
 from dengine._recipes.backend import QueuePosition, RangePart, WatchedKeys, Writes
-from dengine._recipes.deletions import delete_in_chunks
-from dengine._recipes.feeds import State
 from dengine._recipes.interfaces import MachineProxy, RangeIterator, Watch
-from dengine._recipes.locks import RETRY_DELAY_S
-from dengine._recipes.takes import EVENT_WAIT_S, take
-from dengine._recipes.transact import Bounds, KeyValue, Read
-from dengine._recipes.transact._sync import Reader
 from dengine.client._base import BaseClient
 from dengine.client._commands import kv, leases, ranges, txn
 from dengine.client._commands.kv import Request
@@ -84,7 +79,7 @@ class HttpBackend(BaseClient, Database):
 
         if timeout is not None:  # it covers the whole call, so the node makes the commits
             return delete(limit)
-        return self._run(delete_in_chunks(delete, limit))
+        return self._run(later.deletions.delete_in_chunks(delete, limit))
 
     def _take(self, key: bytes) -> bytes | None:
         """A lost response is common here, so this first makes sure that it can watch the key."""
@@ -92,7 +87,9 @@ class HttpBackend(BaseClient, Database):
         def watch(revision: int) -> Watch:
             state.skip_to(revision)
             return self._open_watch(
-                state, lambda each: self._drive(each, EVENT_WAIT_S), EVENT_WAIT_S
+                state,
+                lambda each: self._drive(each, later.takes.EVENT_WAIT_S),
+                later.takes.EVENT_WAIT_S,
             )
 
         with closing(WatchState(key, None, None, None, None, True, self._silence)) as state:
@@ -102,7 +99,7 @@ class HttpBackend(BaseClient, Database):
                 raise errors.NotProposedError(f"nothing was changed, because {error}") from None
             if state.stream is None:
                 raise errors.NotProposedError("nothing was changed, because the watch has ended")
-            return take(self, key, watch)
+            return later.takes.take(self, key, watch)
 
     # -------------------------------------------------------------------------------------- reads
     def _get(
@@ -156,12 +153,12 @@ class HttpBackend(BaseClient, Database):
     ) -> Page:
         return self._request(ranges.page(ranges.bounds_of(of, consistency)), timeout)
 
-    def _reader(self, timeout: float | None) -> tuple[Reader, bool]:
+    def _reader(self, timeout: float | None) -> tuple[later.transactions.Reader, bool]:
         return ClientReader(self, timeout), False
 
     def _read_entries(
-        self, bounds: Bounds, limit: int | None, timeout: float | None
-    ) -> tuple[list[KeyValue], int]:
+        self, bounds: later.transact.Bounds, limit: int | None, timeout: float | None
+    ) -> tuple[list[later.transact.KeyValue], int]:
         selected = ranges.bounds(*bounds, limit, False, "linearizable")
         return self._read_all(ranges.entries(selected), timeout)
 
@@ -172,10 +169,10 @@ class HttpBackend(BaseClient, Database):
         state = WatchState(*keys, since, previous, self._silence)
         return self._open_watch(state, lambda request: self._request(request, None), timeout)
 
-    def _read_mirror(self, prefix: bytes, consistency: Consistency) -> State:
+    def _read_mirror(self, prefix: bytes, consistency: Consistency) -> later.feeds.State:
         selected = ranges.bounds(prefix, b"", b"", None, False, consistency)
         items, revision = self._read_all(ranges.items(selected), None)
-        return State(dict(items), revision, self._generation())
+        return later.feeds.State(dict(items), revision, self._generation())
 
     def _generation(self) -> int:
         return self._endpoints[0].cluster.changes
@@ -222,7 +219,7 @@ class HttpBackend(BaseClient, Database):
     def _watch_key(self, key: bytes, since: int, timeout: float) -> Watch:
         """The watch ends with its connection, so it leaves the open one for taking the lock."""
         state = WatchState(key, None, None, None, since, False, self._silence)
-        seconds = max(RETRY_DELAY_S, min(self._latency.slow_s, timeout))
+        seconds = max(later.locks.RETRY_DELAY_S, min(self._latency.slow_s, timeout))
         return self._open_watch(
             state,
             lambda request: self._drive(request._replace(own_connection=True), seconds),
@@ -240,10 +237,12 @@ class ClientReader:
         self._client = client
         self._timeout = timeout
 
-    def entry(self, key: bytes) -> Read | None:
+    def entry(self, key: bytes) -> later.transact.Read | None:
         found = self._client._entry(key, "linearizable", self._timeout)
         return None if found is None else (key, found.value, found.mod_revision)
 
-    def range(self, bounds: Bounds, limit: int | None) -> list[KeyValue]:
+    def range(
+        self, bounds: later.transact.Bounds, limit: int | None
+    ) -> list[later.transact.KeyValue]:
         entries, _ = self._client._read_entries(bounds, limit, self._timeout)
         return entries

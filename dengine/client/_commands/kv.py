@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Callable, Generator
-from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
 from typing import Any, Generic, NamedTuple, TypeVar
@@ -42,32 +41,42 @@ class Condition(NamedTuple):
     revision: int
 
 
-@dataclass(slots=True)
 class Request(Generic[T]):
     """An HTTP request and the decoder of its response. Retries differ only in the Host header."""
 
-    method: str
-    path: str
-    headers: str  # each ending in CRLF
-    body: bytes
-    result: Callable[[Response], T]  # decodes a successful response
-    condition: Condition | None = None
-    fence: tuple[bytes, int] | None = None  # lock name and token, unless the write has a lease
-    streamed: bool = False  # `result` is called after the headers, and streams the body
-    needs_results: bool = False  # a transaction; a deduplicated attempt has none
-    reads_only: bool = False  # although it is a POST
-    is_eventual: bool = False  # its query asks for eventual consistency; see LeaderSearch.before
-    own_connection: bool = False  # it leaves the open connections to other requests
     # The header of all attempts, once it is chosen; see _deadline.py. If it is empty, the write is
     # not repeated once it may have arrived.
     deadline: str | None = None
     # Until a byte has been sent, `refresh_deadline` replaces it after this time.
-    deadline_expires: float = inf
+    deadline_expires = inf
     refresh_deadline: Callable[..., Generator[Any, None, None]] | None = None
-    may_renew: bool = True  # it may get another deadline
+    may_renew = True  # it may get another deadline
     unknown_since: float | None = None  # when it was sent in a group, if that may have applied it
 
-    _replace = replace
+    def __init__(
+        self,
+        method: str,
+        path: str,
+        headers: str,  # each ending in CRLF
+        body: bytes,
+        result: Callable[[Response], T],  # decodes a successful response
+        condition: Condition | None = None,
+        fence: tuple[bytes, int] | None = None,  # lock name and token, unless it has a lease
+        streamed: bool = False,  # `result` is called after the headers, and streams the body
+        needs_results: bool = False,  # a transaction; a deduplicated attempt has none
+        reads_only: bool = False,  # although it is a POST
+        is_eventual: bool = False,  # its query asks for that; see LeaderSearch.before
+        own_connection: bool = False,  # it leaves the open connections to other requests
+    ) -> None:
+        self.method, self.path, self.headers, self.body = method, path, headers, body
+        self.result, self.condition, self.fence = result, condition, fence
+        self.streamed, self.needs_results, self.reads_only = streamed, needs_results, reads_only
+        self.is_eventual, self.own_connection = is_eventual, own_connection
+
+    def _replace(self, **fields: object) -> Request[Any]:
+        other: Request[Any] = Request.__new__(Request)
+        vars(other).update(vars(self), **fields)
+        return other
 
     @property
     def write(self) -> bool:

@@ -55,7 +55,7 @@ def request(pairs: list[Pair], lost: list[Retry]) -> Request[list[int | Retry]]:
     ]
     body = json.encode({"puts": puts})
     headers = f"Content-Length: {len(body)}\r\n"
-    return Request("POST", "/puts", headers, body, result, deadline=lost[0].deadline)
+    return Request("POST", "/puts", headers, body, result)._replace(deadline=lost[0].deadline)
 
 
 def may_be_applied(code: str, response: Response) -> bool:

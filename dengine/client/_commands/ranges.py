@@ -10,11 +10,11 @@ from contextlib import suppress
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
+from dengine import _later as later
 from dengine import errors
 from dengine._model.arguments import RangeArguments, check_consistency, check_range, is_empty_range
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import Bytes, Consistency, Page
-from dengine._recipes.transact import KeyValue
 from dengine.client._commands.kv import Request, escaped
 from dengine.client._connection import (
     MALFORMED,
@@ -115,10 +115,10 @@ def values(selected: Bounds) -> Request[Rows[bytes]]:
     return _rows(selected, "", lambda rows: [r.value_base64 or r.value.encode() for r in rows])
 
 
-def entries(selected: Bounds) -> Request[Rows[KeyValue]]:
-    def convert(rows: list[Row]) -> list[KeyValue]:
+def entries(selected: Bounds) -> Request[Rows[later.transact.KeyValue]]:
+    def convert(rows: list[Row]) -> list[later.transact.KeyValue]:
         pairs = zip(_pairs(rows), rows, strict=True)
-        return [KeyValue(*pair, int(row.revision)) for pair, row in pairs]
+        return [later.transact.KeyValue(*pair, int(row.revision)) for pair, row in pairs]
 
     return _rows(selected, "", convert)
 

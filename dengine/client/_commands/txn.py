@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import json
 import re
-from base64 import b64encode
+from binascii import b2a_base64
 from collections.abc import Callable, Mapping
 from reprlib import repr as shortened
 from typing import Any, TypeVar
 from urllib.parse import quote
 
+from dengine import _later as later
 from dengine._model.arguments import (
     Duration,
     Fence,
@@ -21,9 +22,9 @@ from dengine._model.arguments import (
     check_fence,
     seconds,
 )
+from dengine._model.names import WAITERS
 from dengine._model.outcomes import Operations, Outcome, conflict, fence_error
 from dengine._model.types import Bytes, Consistency, Entry
-from dengine._recipes.locks import WAITERS, number_in
 from dengine.client._commands import kv
 from dengine.client._commands.kv import Request, idempotency_header
 from dengine.client._commands.ranges import bytes_in, messages
@@ -175,7 +176,7 @@ def field(name: str, value: bytes) -> dict[str, str]:
             return {name: text}
     except UnicodeDecodeError:
         pass
-    return {f"{name}_base64": b64encode(value).decode()}
+    return {f"{name}_base64": b2a_base64(value, newline=False).decode()}
 
 
 # --------------------------------------------------------------------------------------- from JSON
@@ -234,7 +235,7 @@ def batch(
         if written := SUCCEEDED.match(response.body):  # its results say nothing more
             return Outcome(True, int(written["revision"]), None)
         found = conditions.result(response)
-        if not found.succeeded and fence is not None and number_in(response) == 0:
+        if not found.succeeded and fence is not None and later.locks.number_in(response) == 0:
             raise fence_error(name, token)
         return found
 

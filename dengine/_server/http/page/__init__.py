@@ -96,3 +96,8 @@ def with_sign_in(protected: Handler) -> Handler:
 def read(name: str) -> bytes:
     """Return the contents of a file in this package."""
     return Path(__file__).with_name(name).read_bytes()
+
+
+def read_all() -> None:
+    for name in ("page.html", "sign-in.html", *FILES):
+        read(name)
