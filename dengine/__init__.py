@@ -16,14 +16,7 @@ from dengine.version import VERSION
 if TYPE_CHECKING:
     from dengine._api._async import AsyncDatabase
     from dengine._api._sync import Database
-    from dengine._connect import connect, connect_async
-    from dengine._machines.base import Machine, command, query
-    from dengine._model.outcomes import Outcome
-    from dengine._model.types import Change, Consistency, Entry, Event, Item, Page
-    from dengine._preload import preload
-    from dengine._recipes.async_leases import AsyncLease
-    from dengine._recipes.async_locks import AsyncLock
-    from dengine._recipes.interfaces import (
+    from dengine._api.interfaces import (
         AsyncBatch,
         AsyncRangeIterator,
         AsyncWatch,
@@ -32,11 +25,22 @@ if TYPE_CHECKING:
         RangeIterator,
         Watch,
     )
-    from dengine._recipes.leases import Lease
-    from dengine._recipes.locks import Holder, Lock
-    from dengine._recipes.mirrors import AsyncMirror, Mirror
-    from dengine._recipes.transact._async import AsyncTransaction
-    from dengine._recipes.transact._sync import Transaction
+    from dengine._api.leases.tasks import AsyncLease
+    from dengine._api.leases.threads import Lease
+    from dengine._api.locks import Holder, Lock
+    from dengine._api.locks.tasks import AsyncLock
+    from dengine._api.mirrors import AsyncMirror, Mirror
+    from dengine._api.transact._async import AsyncTransaction
+    from dengine._api.transact._sync import Transaction
+    from dengine._api.typed._async import AsyncTyped, AsyncTypedTransaction, AsyncTypedWatch
+    from dengine._api.typed._base import TypedEntry, TypedEvent
+    from dengine._api.typed._mirrors import AsyncTypedMirror, TypedMirror
+    from dengine._api.typed._sync import Typed, TypedTransaction, TypedWatch
+    from dengine._connect import connect, connect_async
+    from dengine._machines.base import Machine, command, query
+    from dengine._model.outcomes import Outcome
+    from dengine._model.types import Change, Consistency, Entry, Event, Item, Page
+    from dengine._preload import preload
     from dengine.cache import AsyncCache, Cache
     from dengine.client import Client
     from dengine.client._async import AsyncClient
@@ -44,17 +48,13 @@ if TYPE_CHECKING:
     from dengine.errors import Refused
     from dengine.store import Store
     from dengine.store import open_store as open
-    from dengine.typed._async import AsyncTyped, AsyncTypedTransaction, AsyncTypedWatch
-    from dengine.typed._base import TypedEntry, TypedEvent
-    from dengine.typed._mirrors import AsyncTypedMirror, TypedMirror
-    from dengine.typed._sync import Typed, TypedTransaction, TypedWatch
 else:
     _EXPORTS = {
         "_api._async": ("AsyncDatabase",),
         "_api._sync": ("Database",),
         "_connect": ("connect", "connect_async"),
         "_machines.base": ("Machine", "command", "query"),
-        "_recipes.interfaces": (
+        "_api.interfaces": (
             "AsyncBatch",
             "AsyncRangeIterator",
             "AsyncWatch",
@@ -66,23 +66,23 @@ else:
         "_model.outcomes": ("Outcome",),
         "_model.types": ("Change", "Consistency", "Entry", "Event", "Item", "Page"),
         "_preload": ("preload",),
-        "_recipes.async_leases": ("AsyncLease",),
-        "_recipes.async_locks": ("AsyncLock",),
-        "_recipes.leases": ("Lease",),
-        "_recipes.locks": ("Holder", "Lock"),
-        "_recipes.mirrors": ("AsyncMirror", "Mirror"),
-        "_recipes.transact._async": ("AsyncTransaction",),
-        "_recipes.transact._sync": ("Transaction",),
+        "_api.leases.tasks": ("AsyncLease",),
+        "_api.locks.tasks": ("AsyncLock",),
+        "_api.leases.threads": ("Lease",),
+        "_api.locks": ("Holder", "Lock"),
+        "_api.mirrors": ("AsyncMirror", "Mirror"),
+        "_api.transact._async": ("AsyncTransaction",),
+        "_api.transact._sync": ("Transaction",),
         "cache": ("AsyncCache", "Cache"),
         "client": ("Client",),
         "client._async": ("AsyncClient",),
         "engine": ("Engine", "Leadership"),
         "errors": ("Refused",),
         "store": ("Store", "open"),
-        "typed._async": ("AsyncTyped", "AsyncTypedTransaction", "AsyncTypedWatch"),
-        "typed._base": ("TypedEntry", "TypedEvent"),
-        "typed._mirrors": ("AsyncTypedMirror", "TypedMirror"),
-        "typed._sync": ("Typed", "TypedTransaction", "TypedWatch"),
+        "_api.typed._async": ("AsyncTyped", "AsyncTypedTransaction", "AsyncTypedWatch"),
+        "_api.typed._base": ("TypedEntry", "TypedEvent"),
+        "_api.typed._mirrors": ("AsyncTypedMirror", "TypedMirror"),
+        "_api.typed._sync": ("Typed", "TypedTransaction", "TypedWatch"),
     }
     _MODULE_OF = {name: module for module, names in _EXPORTS.items() for name in names}
     # Submodules that are available as attributes after a plain `import dengine`.

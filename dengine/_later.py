@@ -16,43 +16,43 @@ from dengine.errors import ConfigError
 from dengine.version import VERSION
 
 MODULES = {
-    "async_leases": "dengine._recipes.async_leases",
-    "async_locks": "dengine._recipes.async_locks",
-    "async_takes": "dengine._recipes.async_takes",
+    "async_leases": "dengine._api.leases.tasks",
+    "async_locks": "dengine._api.locks.tasks",
+    "async_takes": "dengine._api.takes._async",
     "attachment": "dengine._shared.attachment",
     "codecs": "dengine._values.codecs",
     "config": "dengine.config",
     "config_load": "dengine.config._load",
     "config_schema": "dengine.config._schema",
     "datadir": "dengine._node.datadir",
-    "deletions": "dengine._recipes.deletions",
-    "feeds": "dengine._recipes.feeds",
+    "deletions": "dengine._api.deletions",
+    "feeds": "dengine._api.feeds",
     "launch": "dengine._shared.launch",
-    "leases": "dengine._recipes.leases",
-    "locks": "dengine._recipes.locks",
+    "leases": "dengine._api.leases.threads",
+    "locks": "dengine._api.locks",
     "logs": "dengine._system.logs",
-    "many": "dengine._recipes.many",
+    "many": "dengine._api.many",
     "messages": "dengine._shared.messages",
-    "mirrors": "dengine._recipes.mirrors",
+    "mirrors": "dengine._api.mirrors",
     "models": "dengine._values.models",
     "msgpack": "msgspec.msgpack",
     "offsets": "dengine._values.offsets",
-    "once": "dengine._recipes.once",
+    "once": "dengine._api.once",
     "pathlib": "pathlib",
     "pins": "dengine._shared.pins",
-    "read_view": "dengine._local.read_view",
+    "read_view": "dengine._embedded.read_view",
     "readers": "dengine._shared.readers._sync",
     "readers_async": "dengine._shared.readers._async",
     "served": "dengine._node.served",
     "shared": "dengine.store._shared",
     "socket": "socket",
     "streams": "dengine._shared.streams",
-    "takes": "dengine._recipes.takes",
-    "transact": "dengine._recipes.transact",
-    "transactions": "dengine._recipes.transact._sync",
-    "transactions_async": "dengine._recipes.transact._async",
-    "typed": "dengine.typed._sync",
-    "typed_async": "dengine.typed._async",
+    "takes": "dengine._api.takes._sync",
+    "transact": "dengine._api.transact",
+    "transactions": "dengine._api.transact._sync",
+    "transactions_async": "dengine._api.transact._async",
+    "typed": "dengine._api.typed._sync",
+    "typed_async": "dengine._api.typed._async",
     "unshared": "dengine.store._unshared",
     "urls": "urllib.parse",
 }
@@ -67,24 +67,18 @@ if TYPE_CHECKING:
     from msgspec import msgpack
 
     from dengine import config
-    from dengine._local import read_view
+    from dengine._api import deletions, feeds, locks, many, mirrors, once, transact
+    from dengine._api.leases import tasks as async_leases
+    from dengine._api.leases import threads as leases
+    from dengine._api.locks import tasks as async_locks
+    from dengine._api.takes import _async as async_takes
+    from dengine._api.takes import _sync as takes
+    from dengine._api.transact import _async as transactions_async
+    from dengine._api.transact import _sync as transactions
+    from dengine._api.typed import _async as typed_async
+    from dengine._api.typed import _sync as typed
+    from dengine._embedded import read_view
     from dengine._node import datadir, served
-    from dengine._recipes import (
-        async_leases,
-        async_locks,
-        async_takes,
-        deletions,
-        feeds,
-        leases,
-        locks,
-        many,
-        mirrors,
-        once,
-        takes,
-        transact,
-    )
-    from dengine._recipes.transact import _async as transactions_async
-    from dengine._recipes.transact import _sync as transactions
     from dengine._shared import attachment, launch, messages, pins, streams
     from dengine._shared.readers import _async as readers_async
     from dengine._shared.readers import _sync as readers
@@ -94,8 +88,6 @@ if TYPE_CHECKING:
     from dengine.config import _schema as config_schema
     from dengine.store import _shared as shared
     from dengine.store import _unshared as unshared
-    from dengine.typed import _async as typed_async
-    from dengine.typed import _sync as typed
 else:
 
     def __getattr__(name):

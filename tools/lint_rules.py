@@ -38,15 +38,14 @@ LAYERS = """
     _values
     _core config
     _digest
-    _fsck _machines _recipes _security
-    _node cache typed
-    _api
-    _local
+    _machines _security
+    _node _api
+    _embedded cache
     _shared
     _server client
     engine store
     _connect _preload
-    __init__ deploy
+    __init__
     _pyinstaller cli contrib
     __main__
 """

@@ -1,9 +1,10 @@
-"""The methods that every store and client has, defined once.
+"""The methods that every store and client has, defined once, and the features behind them.
 
-_async.py     AsyncDatabase: the signatures, docstrings and argument checks
-_sync.py      Database, which `make generate` derives from it
-mapping.py    the dict operations that only Database has
-docstrings.py documents the compiled methods that override theirs
+_async.py       AsyncDatabase: the signatures, docstrings and argument checks
+_sync.py        Database, which `make generate` derives from it
+mapping.py      the dict operations that only Database has
+backend/        the primitives that each class supplies, on which everything here is written
+interfaces.py   the public base classes of ranges, watches and batches
 
-They are written on the primitives in dengine/_recipes/backend/.
+The other modules each have one feature, such as leases/, locks/, transact/, typed/ and mirrors.py.
 """

@@ -14,6 +14,8 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
 from dengine import _later as later
+from dengine._api.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch, MachineProxy
+from dengine._api.leases.tasks import AsyncLeaseBackend
 from dengine._model.arguments import (
     MAX_KEYS,
     NO_DEFAULT,
@@ -40,8 +42,6 @@ from dengine._model.types import (
     Sealed,
     public,
 )
-from dengine._recipes.async_leases import AsyncLeaseBackend
-from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch, MachineProxy
 from dengine._system.clock import monotonic
 from dengine.errors import ConflictError, NotProposedError, RequestError, TooLargeError
 

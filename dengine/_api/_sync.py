@@ -10,6 +10,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
 from dengine import _later as later
+from dengine._api.interfaces import Batch, MachineProxy, RangeIterator, Watch
 from dengine._api.mapping import DictOperations
 from dengine._model.arguments import (
     MAX_KEYS,
@@ -37,7 +38,6 @@ from dengine._model.types import (
     Sealed,
     public,
 )
-from dengine._recipes.interfaces import Batch, MachineProxy, RangeIterator, Watch
 from dengine._system.clock import monotonic
 from dengine.errors import ConflictError, NotProposedError, RequestError, TooLargeError
 

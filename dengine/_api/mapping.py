@@ -15,9 +15,9 @@ from dengine._model.types import Bytes
 from dengine.errors import NoSpaceError
 
 if TYPE_CHECKING:
-    from dengine._recipes.leases import LeaseBackend
+    from dengine._api.leases.threads import LeaseBackend
 else:  # which adds only types
-    from dengine._recipes.backend._sync import Backend as LeaseBackend
+    from dengine._api.backend._sync import Backend as LeaseBackend
 
 POPITEM_TURN_S = 1.0  # the longest wait for another thread, whose request may be stuck
 

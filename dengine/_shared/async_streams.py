@@ -8,11 +8,11 @@ from contextlib import suppress
 from itertools import count
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
+from dengine._api.backend import WatchedKeys
+from dengine._api.interfaces import AsyncWatch
 from dengine._core.shared.link import Link
-from dengine._local.watches import Freshness
+from dengine._embedded.watches import Freshness
 from dengine._model.types import PAGE_ITEMS, Event
-from dengine._recipes.backend import WatchedKeys
-from dengine._recipes.interfaces import AsyncWatch
 from dengine._shared.attachment import in_thread
 from dengine._shared.messages import StoreState
 from dengine._shared.streams import BaseWatch, Stream

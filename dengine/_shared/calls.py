@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Self, cast
 
 from dengine import _later as later
-from dengine._recipes.interfaces import MachineProxy
+from dengine._api.interfaces import MachineProxy
 from dengine._shared.attachment import CONNECT_S, Attachment
 from dengine.errors import RequestError
 

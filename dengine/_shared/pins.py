@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from msgspec import msgpack
 
+from dengine._api.transact import Read
 from dengine._core.shared.pool import Buffered, PinId
 from dengine._core.store.scan import Part
-from dengine._local.ranges import Range
+from dengine._embedded.ranges import Range
 from dengine._model.arguments import RangeArguments, as_bytes
 from dengine._model.types import PAGE_ITEMS
-from dengine._recipes.transact import Read
 from dengine._shared.handshake import MAPPED_PIN
 from dengine._shared.messages import FirstPage, PinnedTree, RowPage
 

@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import msgpack
 
+from dengine._api.backend import WatchedKeys
+from dengine._api.blocking import run_blocking
+from dengine._api.interfaces import Watch
 from dengine._core.calls.writes import as_bytes
 from dengine._core.shared.link import Disconnected, Link
 from dengine._core.shared.pool import start_stream
 from dengine._model.interrupts import watch_timeout
 from dengine._model.types import Change, Event
-from dengine._recipes.backend import WatchedKeys
-from dengine._recipes.blocking import run_blocking
-from dengine._recipes.interfaces import Watch
 from dengine._shared.attachment import CONNECT_S
 from dengine._system.clock import monotonic
 from dengine.errors import Error, UnavailableError

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from dengine._recipes.once import is_async
+from dengine._api.once import is_async
 from dengine._values.codecs import Codec, CodecName, codec_of
 from dengine.cache._entries import Entries
 from dengine.cache._layout import is_live

@@ -4,7 +4,7 @@ A read only notes the entry's ID, and a write leaves the record of the entry tha
 Later calls pass both to the index in batches. Losing them costs some precision or, until a cleanup
 finds the records, some room. The same goes for the results that a deduplicated retry lacks.
 
-The coroutines suspend only on an async store; see _recipes/blocking.py.
+The coroutines suspend only on an async store; see _api/blocking.py.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from time import monotonic, sleep, time
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
+from dengine._api.blocking import resolve, run_blocking
+from dengine._api.latest import latest
+from dengine._api.locks import WAITERS, is_lock_key
+from dengine._api.many import Progress
+from dengine._api.once import is_async
+from dengine._api.transact import backoff
 from dengine._digest import blake2b
 from dengine._model.arguments import Duration, seconds
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.names import masked
-from dengine._recipes.blocking import resolve, run_blocking
-from dengine._recipes.latest import latest
-from dengine._recipes.locks import WAITERS, is_lock_key
-from dengine._recipes.many import Progress
-from dengine._recipes.once import is_async
-from dengine._recipes.transact import backoff
 from dengine._values.codecs import Codec
 from dengine.cache._index import SAMPLE, SPARE_SHARE, Index
 from dengine.cache._layout import (

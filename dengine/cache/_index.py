@@ -10,9 +10,9 @@ from contextlib import suppress
 from time import time
 from typing import TYPE_CHECKING
 
-from dengine._recipes.blocking import resolve
-from dengine._recipes.latest import latest
-from dengine._recipes.many import Progress
+from dengine._api.blocking import resolve
+from dengine._api.latest import latest
+from dengine._api.many import Progress
 from dengine.cache._layout import (
     HEADER,
     HEADER_BYTES,

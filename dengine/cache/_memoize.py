@@ -26,11 +26,11 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar, get_origin, get_type_hints
 from zlib import crc32
 
+from dengine._api.blocking import resolve, run_blocking
+from dengine._api.once import Turn, exclusively, is_async, is_held, not_async
 from dengine._model.arguments import Duration
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._model.names import masked
-from dengine._recipes.blocking import resolve, run_blocking
-from dengine._recipes.once import Turn, exclusively, is_async, is_held, not_async
 from dengine._values.codecs import Codec, CodecName, codec_of
 from dengine.cache._entries import LONG_KEY, Entries, deadline_after
 from dengine.cache._keys import Keys, examine_code, name_of
@@ -46,8 +46,8 @@ from dengine.errors import (
 )
 
 if TYPE_CHECKING:
-    from dengine._recipes.async_locks import AsyncLock
-    from dengine._recipes.locks import Lock
+    from dengine._api.locks import Lock
+    from dengine._api.locks.tasks import AsyncLock
     from dengine.cache._store import CacheStore
 
 log = logging.getLogger("dengine.cache")

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from time import monotonic, time
 from typing import Any
 
+from dengine._api.blocking import run_blocking
 from dengine._model.arguments import MAX_KEYS, Duration, check_key_list
 from dengine._model.types import public
-from dengine._recipes.blocking import run_blocking
 from dengine.cache._base import CacheBase
 from dengine.cache._entries import LONG_KEY, deadline_after
 from dengine.cache._layout import HEADER_BYTES, is_live, read_header

@@ -23,7 +23,6 @@ from dengine._core.inspect.reader import Reader
 from dengine._core.node import control, readonly
 from dengine._core.node.restore import restore as restore_snapshot
 from dengine._core.snapshot.file import has_foreign_header
-from dengine._fsck.scan import lock_holder
 from dengine._model.names import HOLDER_FILE, SERVED_FILE
 from dengine._node.datadir import Directory, Setup, setup_of
 from dengine._node.downtime import Offsets, write_offsets
@@ -38,6 +37,7 @@ from dengine.cli.arguments import DENIED, SECONDS, is_denied
 from dengine.cli.attach import attached, directory_option, load_if_closed
 from dengine.cli.clusters import in_one_cluster
 from dengine.cli.directory import signals_raise, writable
+from dengine.cli.fsck.scan import lock_holder
 from dengine.cli.output import discard_output, make_private_if_file, print_error
 from dengine.cli.paths import is_shared, require_data_directory
 from dengine.cli.progress import Bar

@@ -17,7 +17,7 @@ from dengine._security.ca import (
     warnings_for,
     write_certificates,
 )
-from dengine.deploy.plan import is_host
+from dengine.cli.deploy.plan import is_host
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 DEFAULT_DIRECTORY = Path("certs")

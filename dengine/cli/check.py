@@ -1,4 +1,4 @@
-"""`dengine check`: verifies a data directory with `dengine._fsck` and prints the findings."""
+"""`dengine check`: verifies a data directory with `dengine.cli.fsck` and prints the findings."""
 
 import json
 import os
@@ -6,10 +6,10 @@ from dataclasses import asdict
 
 import click
 
-from dengine._fsck.findings import Finding, Severity
-from dengine._fsck.scan import lock_holder
-from dengine._fsck.verify import Verification
 from dengine.cli.directory import require_node, verify
+from dengine.cli.fsck.findings import Finding, Severity
+from dengine.cli.fsck.scan import lock_holder
+from dengine.cli.fsck.verify import Verification
 from dengine.errors import CorruptionError, Error
 
 COLORS = {

@@ -5,10 +5,10 @@ import os
 import click
 
 from dengine._core.node.status import IDEMPOTENCY_RESULT_BYTES
-from dengine._fsck.scan import lock_holder
 from dengine._node import ports
 from dengine._node.datadir import read_meta
 from dengine._system.dirlock import ancestors
+from dengine.cli.fsck.scan import lock_holder
 from dengine.cli.serve import node_id_option
 from dengine.config import Config, load, reference
 from dengine.errors import ConfigError

@@ -16,12 +16,12 @@ from contextlib import closing, contextmanager, suppress
 
 import click
 
-from dengine._fsck.scan import lock_holder, scan_directory, total_bytes
-from dengine._fsck.verify import Verification
 from dengine._node.datadir import Directory
 from dengine._system.dirlock import ancestors
 from dengine._system.files import Files
 from dengine._system.ownership import SUBDIRECTORIES, chown_tree, owner_of
+from dengine.cli.fsck.scan import lock_holder, scan_directory, total_bytes
+from dengine.cli.fsck.verify import Verification
 from dengine.cli.output import print_error
 from dengine.cli.paths import diagnose_path
 from dengine.cli.progress import Bar

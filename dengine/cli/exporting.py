@@ -29,7 +29,7 @@ from dengine.client._commands.kv import Request
 from dengine.client._commands.ranges import Rows, bounds
 
 if TYPE_CHECKING:
-    from dengine._recipes.interfaces import RangeIterator
+    from dengine._api.interfaces import RangeIterator
     from dengine.store._unshared import Store
 
 CHUNK_BYTES = 64 << 10

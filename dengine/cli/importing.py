@@ -16,8 +16,8 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dengine import errors
+from dengine._api.many import Progress
 from dengine._model.outcomes import partial_failure, restated
-from dengine._recipes.many import Progress
 from dengine._system import stdio
 from dengine.cli.arguments import ExistingPath
 from dengine.cli.attach import Access

@@ -1,7 +1,7 @@
 """`dengine init`: generates configuration and deployment files.
 
 This module handles the options, prompts and output, and validates each node's configuration before
-writing it. `dengine.deploy` generates the files.
+writing it. `dengine.cli.deploy` generates the files.
 """
 
 from __future__ import annotations
@@ -21,9 +21,8 @@ from click.core import ParameterSource
 from dengine import config
 from dengine._model.names import CA, TOKEN_FILE
 from dengine._model.without_core import has_core
-from dengine.config._schema import Strategy
-from dengine.deploy import program
-from dengine.deploy.plan import (
+from dengine.cli.deploy import program
+from dengine.cli.deploy.plan import (
     COMPOSE,
     CONTAINERS,
     HEALTH,
@@ -36,8 +35,9 @@ from dengine.deploy.plan import (
     TARGETS,
     Plan,
 )
-from dengine.deploy.targets import OPS_TOKEN, Target, targets
-from dengine.deploy.templates import write
+from dengine.cli.deploy.targets import OPS_TOKEN, Target, targets
+from dengine.cli.deploy.templates import write
+from dengine.config._schema import Strategy
 
 CERTIFICATE_DAYS = 825
 STRATEGIES = get_args(Strategy)

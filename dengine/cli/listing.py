@@ -17,7 +17,7 @@ from dengine.cli.output import standard_output, without_advice
 from dengine.client._commands.ranges import bounds, entries
 
 if TYPE_CHECKING:
-    from dengine._recipes.interfaces import RangeIterator
+    from dengine._api.interfaces import RangeIterator
     from dengine.client import Client
     from dengine.store._unshared import Store
 

@@ -7,10 +7,10 @@ from collections import defaultdict
 
 import click
 
+from dengine._api.locks import LEASE_ID, queue_of
+from dengine._api.transact import KeyValue
 from dengine._model.json_fields import json_field
 from dengine._model.names import WAITERS
-from dengine._recipes.locks import LEASE_ID, queue_of
-from dengine._recipes.transact import KeyValue
 from dengine.cli.arguments import Group, bytes_of
 from dengine.cli.kv import connection, open_client
 from dengine.cli.listing import line

@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING
 import click
 
 from dengine import errors
-from dengine._fsck.findings import DAMAGED, Segment, Severity
-from dengine._fsck.scan import lock_holder, scan_directory, total_bytes
-from dengine._fsck.verify import MAX_INDEX, Verification
 from dengine.cli.check import describe_holder
 from dengine.cli.directory import require_node
+from dengine.cli.fsck.findings import DAMAGED, Segment, Severity
+from dengine.cli.fsck.scan import lock_holder, scan_directory, total_bytes
+from dengine.cli.fsck.verify import MAX_INDEX, Verification
 from dengine.cli.progress import Bar
 
 if TYPE_CHECKING:
-    from dengine._fsck.verify import EndOfRecords, StoredRecord
     from dengine._model.log_records import Payload, RecordedChange
+    from dengine.cli.fsck.verify import EndOfRecords, StoredRecord
 
 HEADERS = ("ok", "blank", "damaged", "of a newer format")
 SLOTS = ("ok", "damaged", "of a newer format")

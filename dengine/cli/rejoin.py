@@ -13,13 +13,13 @@ import click
 from dengine import config as configuration
 from dengine import errors
 from dengine._core.node.restore import rejoin as write_meta
-from dengine._fsck.findings import REPLACE, Severity
-from dengine._fsck.verify import Verification
 from dengine._node.datadir import Setup, setup_of
 from dengine.cli.admin import open_response, urls_of
 from dengine.cli.arguments import ExistingPath
 from dengine.cli.clusters import directories_of, may_be_peers
 from dengine.cli.directory import require_stopped, verify, writable
+from dengine.cli.fsck.findings import REPLACE, Severity
+from dengine.cli.fsck.verify import Verification
 from dengine.cli.paths import diagnose_path
 
 if TYPE_CHECKING:

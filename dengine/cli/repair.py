@@ -14,8 +14,6 @@ import click
 from dengine import config as configuration
 from dengine import errors
 from dengine._core.node import control, readonly, restore
-from dengine._fsck.findings import END, Severity
-from dengine._fsck.verify import Verification
 from dengine._node.datadir import Setup, setup_of
 from dengine._system.backend import fsync
 from dengine._system.files import Files
@@ -23,6 +21,8 @@ from dengine._system.paths import user_path
 from dengine.cli.backup import open_store
 from dengine.cli.check import line
 from dengine.cli.directory import require_stopped, verify, writable
+from dengine.cli.fsck.findings import END, Severity
+from dengine.cli.fsck.verify import Verification
 
 
 @click.command()

@@ -19,9 +19,9 @@ from types import FrameType
 
 import click
 
+from dengine._api.leases.state import SAFE_FRACTION
+from dengine._api.locks import Lock
 from dengine._model.arguments import MAX_TTL_S, MIN_TTL_S
-from dengine._recipes.lease_state import SAFE_FRACTION
-from dengine._recipes.locks import Lock
 from dengine._system.backend import PORTABLE, needs_linux
 from dengine.cli import watchdog
 from dengine.cli.arguments import Seconds, bytes_of

@@ -8,7 +8,7 @@ from itertools import islice
 import click
 
 from dengine import errors
-from dengine._recipes.interfaces import Watch
+from dengine._api.interfaces import Watch
 from dengine.cli.arguments import TextCommand, bytes_of, ignored_prefix_option
 from dengine.cli.kv import client_options, json_line, json_option
 from dengine.cli.listing import escape

@@ -10,6 +10,8 @@ from itertools import count
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from dengine._api.docstrings import copy_docstrings
+from dengine._api.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch
+from dengine._api.leases.tasks import AsyncRenewer
 from dengine._model.arguments import (
     Duration,
     Fence,
@@ -27,8 +29,6 @@ from dengine._model.types import (
     Write,
     public,
 )
-from dengine._recipes.async_leases import AsyncRenewer
-from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch
 from dengine._system.clock import monotonic
 from dengine.client import _tracing
 from dengine.client._async_wait import Responses, readable, ready

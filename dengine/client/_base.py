@@ -10,12 +10,12 @@ from typing import Any, TypeVar
 
 from dengine import _later as later
 from dengine import errors
+from dengine._api.blocking import resolve
 from dengine._model.arguments import (
     check_timeout,
 )
 from dengine._model.interrupts import watch_timeout
 from dengine._model.types import Event
-from dengine._recipes.blocking import resolve
 from dengine._system.clock import monotonic
 from dengine._system.fork_hooks import call_after_fork
 from dengine.client import _tracing

@@ -7,7 +7,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dengine._api._sync import Database
+from dengine._api.blocking import run_blocking
 from dengine._api.docstrings import copy_docstrings
+from dengine._api.interfaces import Batch, Watch
+from dengine._api.ranges import NoSet
 from dengine._model.arguments import Fence, as_bytes
 from dengine._model.types import (
     Bytes,
@@ -16,9 +19,6 @@ from dengine._model.types import (
     Write,
     public,
 )
-from dengine._recipes.blocking import run_blocking
-from dengine._recipes.interfaces import Batch, Watch
-from dengine._recipes.ranges import NoSet
 from dengine._system.readiness import is_readable, wait
 from dengine.client._auth import File
 from dengine.client._backend._sync import HttpBackend

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 from weakref import WeakSet, ref
 
+from dengine._api.latest import Linearizable, latest
 from dengine._connect import Url, connect, parse
-from dengine._recipes.latest import Linearizable, latest
 from dengine.errors import ClosedError, StorageError
 
 if TYPE_CHECKING:

@@ -6,8 +6,8 @@ import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from dengine._recipes.blocking import run_blocking
-from dengine._recipes.many import Progress
+from dengine._api.blocking import run_blocking
+from dengine._api.many import Progress
 from dengine._values.codecs import Codec, CodecName
 from dengine.cache import Cache
 from dengine.cache._entries import deadline_after

@@ -29,12 +29,12 @@ from apscheduler.job import Job
 from apscheduler.jobstores.base import BaseJobStore, ConflictingIdError, JobLookupError
 from apscheduler.schedulers import SchedulerNotRunningError
 
+from dengine._api.locks import Lock, lead
+from dengine._api.many import Progress
+from dengine._api.transact._sync import Transaction
 from dengine._connect import Url
 from dengine._model.arguments import Duration
 from dengine._model.interrupts import ignoring_watch_timeout
-from dengine._recipes.locks import Lock, lead
-from dengine._recipes.many import Progress
-from dengine._recipes.transact._sync import Transaction
 from dengine.contrib._backend import Backend, segment, sortable
 from dengine.errors import ClosedError, CompactedError, Error, StorageError, UnavailableError
 

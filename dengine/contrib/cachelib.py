@@ -13,9 +13,9 @@ from typing import Any
 from cachelib import BaseCache
 from cachelib.serializers import BaseSerializer
 
+from dengine._api.many import Progress
 from dengine._connect import Url
 from dengine._model.interrupts import pass_interrupt
-from dengine._recipes.many import Progress
 from dengine._values.codecs import Codec
 from dengine.cache import MAX_BYTES
 from dengine.contrib._backend import warn_once

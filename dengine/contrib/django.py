@@ -20,8 +20,8 @@ from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
+from dengine._api.many import Progress
 from dengine._connect import Url, parse
-from dengine._recipes.many import Progress
 from dengine._system.threads import start_thread
 from dengine._values.codecs import Codec
 from dengine.cache import MAX_BYTES

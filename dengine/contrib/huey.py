@@ -38,12 +38,12 @@ from huey.constants import EmptyData
 from huey.exceptions import ConfigurationError
 from huey.storage import BaseStorage
 
+from dengine._api.leases.threads import Lease
+from dengine._api.many import Progress
 from dengine._connect import Url
 from dengine._model.arguments import MAX_KEYS, as_bytes
 from dengine._model.interrupts import ignoring_watch_timeout
 from dengine._model.outcomes import Operations
-from dengine._recipes.leases import Lease
-from dengine._recipes.many import Progress
 from dengine._system.fork_hooks import check_fork, register
 from dengine.contrib._backend import Backend, segment, sortable
 from dengine.errors import (

@@ -21,9 +21,9 @@ from limits.errors import ConfigurationError
 from limits.storage import MovingWindowSupport, SlidingWindowCounterSupport, Storage
 from limits.storage.base import TimestampedSlidingWindow
 
+from dengine._api.many import Progress
+from dengine._api.transact import backoff
 from dengine._digest import blake2b
-from dengine._recipes.many import Progress
-from dengine._recipes.transact import backoff
 from dengine.contrib._backend import Backend, segment, unchanged, warn_once
 from dengine.errors import ArgumentError, ConfigError, Error
 

@@ -13,16 +13,16 @@ from collections.abc import (
 from typing import NamedTuple, Self, TypeVar
 
 from dengine._api._async import AsyncDatabase
+from dengine._api.blocking import resolve
+from dengine._api.leases.tasks import AsyncRenewer
 from dengine._core.store.scan import Part
-from dengine._local.backend._async import AsyncCoreBackend
-from dengine._local.ranges import Range
+from dengine._embedded.backend._async import AsyncCoreBackend
+from dengine._embedded.ranges import Range
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import (
     Consistency,
     public,
 )
-from dengine._recipes.async_leases import AsyncRenewer
-from dengine._recipes.blocking import resolve
 
 PARTS = {"items": int(Part.PAIRS), "keys": int(Part.KEYS), "values": int(Part.VALUES)}
 P = TypeVar("P")

@@ -23,14 +23,18 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast
 
 from dengine import _later as later
 from dengine import config as configuration
+from dengine._api import many
 from dengine._api._async import AsyncDatabase
+from dengine._api.backend import MachineCalls, QueuePosition, RangePart, WatchedKeys
 from dengine._api.docstrings import copy_docstrings
+from dengine._api.interfaces import AsyncRangeIterator, AsyncWatch, MachineProxy
+from dengine._api.locks import RECHECK_S
 from dengine._core.calls import leases
 from dengine._core.calls.engine import EngineBase
 from dengine._core.node import status
-from dengine._local.iterators import EngineRangeIterator
-from dengine._local.ranges import Range
-from dengine._local.watches import EngineWatch
+from dengine._embedded.iterators import EngineRangeIterator
+from dengine._embedded.ranges import Range
+from dengine._embedded.watches import EngineWatch
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import (
     Bytes,
@@ -40,10 +44,6 @@ from dengine._model.types import (
     public,
 )
 from dengine._node import ports
-from dengine._recipes import many
-from dengine._recipes.backend import MachineCalls, QueuePosition, RangePart, WatchedKeys
-from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch, MachineProxy
-from dengine._recipes.locks import RECHECK_S
 from dengine._shared.attachment import attachment_for
 from dengine._system.dirlock import LockTimeout, printable
 from dengine._system.paths import user_path

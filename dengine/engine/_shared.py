@@ -8,12 +8,12 @@ from copy import copy
 from functools import partial
 from typing import Any
 
-from dengine._local.iterators import EngineRangeIterator
-from dengine._local.ranges import Range
+from dengine._api.backend import RangePart, WatchedKeys
+from dengine._api.interfaces import AsyncRangeIterator, AsyncWatch
+from dengine._embedded.iterators import EngineRangeIterator
+from dengine._embedded.ranges import Range
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import Bytes, Consistency
-from dengine._recipes.backend import RangePart, WatchedKeys
-from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch
 from dengine._shared.async_streams import AsyncSharedWatch, AsyncStream, to_thread
 from dengine._shared.attachment import TIMEOUT_S, Attachment
 from dengine._shared.backend._async import AsyncSharedBackend

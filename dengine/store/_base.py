@@ -12,13 +12,13 @@ from collections.abc import (
 from typing import TYPE_CHECKING, Any, Self
 
 from dengine._api._sync import Database
+from dengine._api.backend import RangePart
 from dengine._core.calls.writes import as_bytes
 from dengine._core.store.scan import Part
-from dengine._local.backend._sync import CoreBackend
-from dengine._local.ranges import Range
+from dengine._embedded.backend._sync import CoreBackend
+from dengine._embedded.ranges import Range
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import Bytes, Consistency
-from dengine._recipes.backend import RangePart
 from dengine.store._views import Items, Keys, PinnedRange, Values, View
 
 VIEWS: dict[str, type[View[Any]]] = {"items": Items, "keys": Keys, "values": Values}

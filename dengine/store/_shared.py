@@ -7,12 +7,12 @@ from typing import Any
 
 from dengine import _later as later
 from dengine._api._sync import Database
+from dengine._api.backend import RangePart, WatchedKeys
 from dengine._api.docstrings import copy_docstrings
-from dengine._local.ranges import Range
+from dengine._api.interfaces import Watch
+from dengine._embedded.ranges import Range
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import Consistency
-from dengine._recipes.backend import RangePart, WatchedKeys
-from dengine._recipes.interfaces import Watch
 from dengine._shared.attachment import TIMEOUT_S, Attachment
 from dengine._shared.backend._sync import SharedBackend
 from dengine._shared.calls import open_attachment

@@ -13,19 +13,19 @@ from typing import TYPE_CHECKING, Any, Self
 
 from dengine import _later as later
 from dengine._api._sync import Database
+from dengine._api.backend import MachineCalls, QueuePosition, WatchedKeys
 from dengine._api.docstrings import copy_docstrings
+from dengine._api.interfaces import MachineProxy, Watch
 from dengine._core.calls import leases
 from dengine._core.calls.store import LocalStore
 from dengine._core.calls.watch import ThreadWatcher
 from dengine._core.node import control, status
-from dengine._local.ranges import Range
+from dengine._embedded.ranges import Range
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import Bytes, Consistency, Item, Page, item_of, public
 from dengine._node.datadir import Directory, setup_of
 from dengine._node.no_machines import run_without_machines
 from dengine._node.snapshot_request import SnapshotRequest, newest_snapshot
-from dengine._recipes.backend import MachineCalls, QueuePosition, WatchedKeys
-from dengine._recipes.interfaces import MachineProxy, Watch
 from dengine._system.dirlock import LockTimeout
 from dengine._system.exit_hooks import after_exit_handlers
 from dengine._system.fork_hooks import check_fork, register

@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections.abc import ItemsView, Iterable, KeysView, ValuesView
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from dengine._api.ranges import SingleUse
+from dengine._api.sets import TextSet
 from dengine._core.calls.writes import as_bytes
 from dengine._core.store.scan import Part, Scan
-from dengine._local.ranges import Range
+from dengine._embedded.ranges import Range
 from dengine._model.types import Bytes
-from dengine._recipes.ranges import SingleUse
-from dengine._recipes.sets import TextSet
 
 if TYPE_CHECKING:
-    from dengine._local.interfaces import RangeScan, ReadablePin, RowIterator
+    from dengine._embedded.interfaces import RangeScan, ReadablePin, RowIterator
     from dengine._shared.pins import WholeRange
 
 T = TypeVar("T")

@@ -19,9 +19,9 @@ from click.testing import Result
 import dengine
 from dengine._core.base.crc import checksum
 from dengine._core.inspect.reader import SLOT_BYTES
-from dengine._fsck.findings import Severity
-from dengine._fsck.scan import scan_directory
 from dengine._node import datadir
+from dengine.cli.fsck.findings import Severity
+from dengine.cli.fsck.scan import scan_directory
 from dengine.errors import CorruptionError, FormatError, StorageError
 from tests.cli.invoke import dengine as run
 from tests.core.histories import COMMAND

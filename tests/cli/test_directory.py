@@ -14,10 +14,10 @@ import pytest
 import dengine as library
 from dengine import config
 from dengine._core.node import control
-from dengine._fsck.scan import lock_holder
 from dengine._node.datadir import random_id, setup_of
 from dengine._security.tokens import new_token
 from dengine.cli.directory import writable
+from dengine.cli.fsck.scan import lock_holder
 from tests.cli.invoke import dengine
 from tests.support.cluster import Cluster
 from tests.support.processes import in_fork

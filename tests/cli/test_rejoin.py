@@ -8,9 +8,9 @@ import pytest
 from click.testing import Result
 
 from dengine._core.node import restore
-from dengine._fsck.scan import scan_directory
 from dengine._node.datadir import setup_of
 from dengine._system.files import Files
+from dengine.cli.fsck.scan import scan_directory
 from dengine.config import load
 from tests.cli.invoke import dengine as cli
 from tests.support.cluster import Cluster, eventually

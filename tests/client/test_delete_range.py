@@ -3,7 +3,7 @@
 import pytest
 
 from dengine import Client, errors
-from dengine._recipes.deletions import DELETE_CHUNK
+from dengine._api.deletions import DELETE_CHUNK
 from tests.cli.invoke import dengine
 from tests.support.fake_node import Handler, Peer
 

@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 
 from dengine import errors
-from dengine._recipes.deletions import DELETE_CHUNK
+from dengine._api.deletions import DELETE_CHUNK
 from tests.contract.blocking import Blocking
 
 

@@ -171,8 +171,8 @@ def test_transaction_that_always_conflicts_gives_up(db, monkeypatch):
         db.add("k")
         t["report"] = "never"
 
-    monkeypatch.setattr("dengine._recipes.transact.RETRY_TIMEOUT_S", 0.01)
-    monkeypatch.setattr("dengine._recipes.transact.MAX_BACKOFF_S", 0.01)
+    monkeypatch.setattr("dengine._api.transact.RETRY_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("dengine._api.transact.MAX_BACKOFF_S", 0.01)
     with pytest.raises(errors.ConflictError, match="conflicted with other writes in all"):
         db.transact(interfere)
     assert db.get("report") is None

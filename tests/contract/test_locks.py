@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dengine import errors
-from dengine._recipes import locks
+from dengine._api import locks
 from tests.support.cluster import eventually
 
 SOON_S = 20

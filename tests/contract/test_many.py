@@ -3,9 +3,9 @@
 import pytest
 
 from dengine import Client, errors
+from dengine._api.many import Progress
 from dengine._model.arguments import MAX_KEYS
 from dengine._model.outcomes import OUTCOMES, failure
-from dengine._recipes.many import Progress
 from tests.contract.blocking import Blocking
 
 FULL_BATCH = {f"k/{n}": "" for n in range(MAX_KEYS)}

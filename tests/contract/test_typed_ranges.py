@@ -13,9 +13,9 @@ import pytest
 from jinja2 import Template
 
 from dengine import errors
+from dengine._api.typed import _base
 from dengine._shared import pins
 from dengine.client._commands import ranges
-from dengine.typed import _base
 from tests.contract.blocking import Blocking, run, unwrapped
 
 FEW = {"a": 1, "b": 2, "c": 3}

@@ -6,9 +6,9 @@ import itertools
 
 import pytest
 
+from dengine._api.locks import Name
 from dengine._core.base.interfaces import Status
 from dengine._core.node.status import is_replica
-from dengine._recipes.locks import Name
 from tests.core.clusters import SECOND, converge, followers, wait_for, write
 
 OK = Status.OK

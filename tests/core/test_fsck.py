@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dengine._fsck.findings import Severity
-from dengine._fsck.verify import Verification
+from dengine.cli.fsck.findings import Severity
+from dengine.cli.fsck.verify import Verification
 from tests.core.histories import History
 from tests.core.small_logs import FIRST_CRC
 from tests.torture.start import reader_of

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from dengine._api.locks import Name
 from dengine._core.base.interfaces import Status
-from dengine._recipes.locks import Name
 from tests.core.clusters import SECOND, converge, wait_for
 
 MS = 1000

@@ -23,8 +23,8 @@ import pytest
 import yaml
 
 from dengine._system.readiness import is_readable
+from dengine.cli.deploy import program, templates
 from dengine.config import load, loads
-from dengine.deploy import program, templates
 from dengine.errors import ConfigError
 from tests.cli.invoke import OLD_CLICK
 from tests.cli.invoke import dengine as cli

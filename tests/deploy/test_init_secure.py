@@ -30,9 +30,9 @@ import dengine
 from dengine._node import ports as node_ports
 from dengine._security import ca
 from dengine._security.ca import CertSpec, is_usable, write_certificates
+from dengine.cli.deploy import plan
+from dengine.cli.deploy.proxies import PROXY_FILES
 from dengine.config import load
-from dengine.deploy import plan
-from dengine.deploy.proxies import PROXY_FILES
 from tests.security.test_certificates import new_ca, pem
 from tests.support.cluster import CONTEXTS, ROOT, eventually, free_ports, request
 from tests.support.deployments import (

@@ -21,7 +21,7 @@ from limits.errors import ConfigurationError, StorageError
 from limits.strategies import STRATEGIES, MovingWindowRateLimiter
 
 import dengine
-from dengine._recipes import transact
+from dengine._api import transact
 from dengine.contrib import cachelib, django
 from dengine.contrib._backend import connection_to, store_at
 from dengine.contrib.apscheduler import DengineJobStore

@@ -24,7 +24,7 @@ def test_commits_extend_the_deadline_but_a_pause_does_not(tmp_path, monkeypatch)
             gate.begin(request := Request("DELETE", "/kv", "prefix=k", {}, b""), request.path)
             await txn.Deletions(engine)(request)
 
-    monkeypatch.setattr("dengine._recipes.deletions.DELETE_CHUNK", 1)
+    monkeypatch.setattr("dengine._api.deletions.DELETE_CHUNK", 1)
     monkeypatch.setattr(txn, "commit", slow_commit)
     monkeypatch.setattr(txn, "monotonic", lambda: sum(elapsed_s))
     asyncio.run(delete_two_keys())

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from dengine._api import deletions
 from dengine._core.base.interfaces import Status
-from dengine._recipes import deletions
 from tests.http.harness import Client, Response, Server, get, request, serving
 
 

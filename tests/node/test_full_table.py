@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from dengine import Client, errors
-from dengine._recipes import locks
+from dengine._api import locks
 from tests.support.cluster import Cluster, request
 from tests.support.proxies import proxies, proxy
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from dengine._core.inspect.reader import SEGMENT_DATA
-from dengine._fsck.scan import scan_directory
+from dengine.cli.fsck.scan import scan_directory
 from tests.support.cluster import Cluster, eventually
 
 KEYS = 60

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from dengine._fsck.findings import Severity
-from dengine._fsck.scan import scan_directory
+from dengine.cli.fsck.findings import Severity
+from dengine.cli.fsck.scan import scan_directory
 from tests.support.cluster import Cluster, eventually
 
 SETTLE_S = 20.0

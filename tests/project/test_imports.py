@@ -75,7 +75,7 @@ NOT_FOR_NODES = {"rich", "cryptography", "opentelemetry", "dengine.client", "den
         ),
         (
             "import dengine.cli as c; c.root(['get', 'k', '--dir', path], standalone_mode=False)",
-            {*NOT_FOR_STORES, "dengine._fsck"},
+            {*NOT_FOR_STORES, "dengine.cli.fsck"},
         ),
         ("dengine.open(path).typed('n/', float).put('k', 1.5)", NOT_FOR_STORES),
         ("import dengine._server.shared.helper", {*NOT_FOR_NODES, "prometheus_client", "click"}),

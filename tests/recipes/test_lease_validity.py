@@ -10,8 +10,9 @@ from typing import Any
 
 import pytest
 
-from dengine._recipes import lease_state, leases
-from dengine._recipes.async_leases import AsyncLease
+from dengine._api.leases import state as lease_state
+from dengine._api.leases import threads as leases
+from dengine._api.leases.tasks import AsyncLease
 from dengine.errors import LeaseLostError, NotProposedError
 from tests.support.cluster import eventually
 from tests.support.engines import run, until

@@ -17,10 +17,10 @@ import pytest
 
 import dengine
 from dengine import AsyncClient, Client, Engine, Store
+from dengine._api.leases.state import ENDED, SAFE_FRACTION, now
+from dengine._api.leases.tasks import AsyncLease, AsyncRenewer
 from dengine._core.calls import leases as calls
 from dengine._model.arguments import MAX_TTL_S
-from dengine._recipes.async_leases import AsyncLease, AsyncRenewer
-from dengine._recipes.lease_state import ENDED, SAFE_FRACTION, now
 from dengine.errors import LeaseLostError, RequestError
 from tests.cli.invoke import dengine as cli
 from tests.support.cluster import ROOT, Cluster, eventually, request

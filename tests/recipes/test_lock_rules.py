@@ -18,8 +18,8 @@ from typing import Any
 import pytest
 
 import dengine
-from dengine._recipes import backend, locks
-from dengine._recipes.transact import KeyValue
+from dengine._api import backend, locks
+from dengine._api.transact import KeyValue
 from dengine.cli import watchdog
 from dengine.errors import LeaseLostError
 from tests.sim.locking import key_ahead

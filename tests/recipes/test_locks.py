@@ -22,7 +22,8 @@ import pytest
 
 import dengine
 from dengine import AsyncClient, Client, Engine, errors
-from dengine._recipes import lease_state, locks
+from dengine._api import locks
+from dengine._api.leases import state as lease_state
 from dengine.errors import LeaseLostError, OutcomeUnknownError
 from tests.support.cluster import Cluster, eventually
 from tests.support.engines import run, until
@@ -466,7 +467,7 @@ def test_lead_retries_while_the_cluster_is_unavailable(
 def test_async_lead_cancels_main_when_leadership_is_lost(
     opened: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dengine._recipes.async_locks.RETRY_DELAY_S", 0.01)
+    monkeypatch.setattr("dengine._api.locks.tasks.RETRY_DELAY_S", 0.01)
 
     async def main() -> None:
         async with opened() as e:
@@ -507,7 +508,7 @@ def test_waiting_task_that_loses_its_lease_queues_again(
     opened: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The task is not cancelled, because it never held the lock."""
-    monkeypatch.setattr("dengine._recipes.locks.RETRY_DELAY_S", 0.01)
+    monkeypatch.setattr("dengine._api.locks.RETRY_DELAY_S", 0.01)
 
     async def main() -> None:
         async with opened() as e:

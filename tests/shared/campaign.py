@@ -29,7 +29,7 @@ from typing import Any
 import msgspec
 
 import dengine
-from dengine._recipes.blocking import resolve, run_blocking
+from dengine._api.blocking import resolve, run_blocking
 from dengine.errors import ConflictError
 from tests.check import witness
 from tests.check.history import Operation

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 import pytest
 
 import dengine
-from dengine._recipes.transact import RevisionGoneError
+from dengine._api.transact import RevisionGoneError
 from dengine.errors import (
     ClosedError,
     ConflictError,

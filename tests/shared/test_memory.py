@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 import dengine
+from dengine._api.many import Progress
 from dengine._core.shared.direct import NodeMemory
 from dengine._core.shared.table import NodeTable, discard_stores
-from dengine._recipes.many import Progress
 from dengine._server.shared import memory as node_memory
 from dengine._shared.handshake import greet
 from dengine.errors import NoMemoryError

@@ -8,7 +8,7 @@ from tests.sim.nodes cimport SimNode
 
 from dengine._core.node import change, control, status
 from dengine.errors import RequestError, UnavailableError
-from dengine._fsck.verify import Verification
+from dengine.cli.fsck.verify import Verification
 from tests.sim.nodes import PATH
 from tests.torture.start import names_of, reader_of
 

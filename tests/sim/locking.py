@@ -1,6 +1,6 @@
 """Clients that contend for a lock while faults are injected.
 
-They send the same requests as dengine/_recipes/locks.py, and some pause for longer than their
+They send the same requests as dengine/_api/locks/__init__.py, and some pause for longer than their
 lease. A holder makes fenced writes. The checks are that fencing tokens increase, that two clients
 never both believe that they hold the lock, and that no write of an earlier holder is applied after
 the next one has acquired it.
@@ -14,10 +14,10 @@ from collections.abc import Callable, Generator
 from itertools import pairwise
 from typing import Any
 
+from dengine._api.locks import Name
+from dengine._api.transact import KeyValue
 from dengine._core.base.interfaces import Status
-from dengine._local.read_view import PinReader
-from dengine._recipes.locks import Name
-from dengine._recipes.transact import KeyValue
+from dengine._embedded.read_view import PinReader
 from dengine.errors import CompactedError, LeaseLostError
 from tests.sim.checks import Violation
 from tests.sim.history import CONFLICT, MISSING, OK, Replay

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 import dengine
-from dengine._fsck.findings import Severity
-from dengine._fsck.scan import scan_directory
-from dengine._fsck.verify import Verification
+from dengine.cli.fsck.findings import Severity
+from dengine.cli.fsck.scan import scan_directory
+from dengine.cli.fsck.verify import Verification
 from dengine.errors import FormatError, StorageError
 from tests.sim.disk import Disk
 from tests.torture.corrupt import PUTS, Bench, Damage, Table, torture, victims

@@ -11,10 +11,10 @@ import pytest
 import dengine
 from dengine import Store
 from dengine._core.node import control
-from dengine._fsck import scan
-from dengine._fsck.findings import Severity
-from dengine._fsck.verify import Verification
 from dengine._node.datadir import Directory
+from dengine.cli.fsck import scan
+from dengine.cli.fsck.findings import Severity
+from dengine.cli.fsck.verify import Verification
 from dengine.errors import ForkedError, StorageError
 from tests.store.resident_memory import resident_bytes
 from tests.support.cluster import eventually

@@ -4,7 +4,7 @@ from pathlib import Path
 from typing import Any
 
 import dengine
-from dengine._fsck.scan import scan_directory
+from dengine.cli.fsck.scan import scan_directory
 from tests.support.cluster import eventually
 
 WAIT_S = 10.0

@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 from dengine import Client, Engine, Store, Transaction
-from dengine._recipes import deletions
-from dengine._recipes.transact import KeyValue, Retries, _sync
+from dengine._api import deletions
+from dengine._api.transact import KeyValue, Retries, _sync
 from dengine.errors import OutcomeUnknownError, RequestError, UnavailableError
 from tests.model import Command, Generator, Model, perform, perform_async
 from tests.support.cluster import Cluster

@@ -2,7 +2,7 @@
 
 from dengine import Engine, Store
 from dengine._core.node import status
-from dengine._fsck.scan import scan_directory
+from dengine.cli.fsck.scan import scan_directory
 from tests.sim.workers import are_idle
 from tests.support.cluster import eventually
 

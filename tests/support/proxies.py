@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from dengine.deploy.plan import Plan
-from dengine.deploy.proxies import proxy as generated
+from dengine.cli.deploy.plan import Plan
+from dengine.cli.deploy.proxies import proxy as generated
 from tests.support.cluster import CONTEXTS, ROOT, eventually, free_ports, request
 from tests.support.requirements import needs_program, program
 

@@ -22,7 +22,7 @@ JUMP = 1_000_000_000
 USE = """
 import asyncio, os, pathlib, sys, threading
 import dengine
-from dengine._fsck.scan import lock_holder
+from dengine.cli.fsck.scan import lock_holder
 from dengine._system import fork
 from tests.project import wheel_check
 
@@ -147,7 +147,7 @@ with dengine.open(sys.argv[1]) as store, ThreadPoolExecutor(20) as pool:
 @pytest.mark.long
 def test_the_holder_of_a_directory_is_named(tmp_path: Path) -> None:
     holder = (
-        "import sys; from dengine._fsck.scan import lock_holder; print(lock_holder(sys.argv[1]))"
+        "import sys; from dengine.cli.fsck.scan import lock_holder; print(lock_holder(sys.argv[1]))"
     )
     with dengine.open(tmp_path):
         assert output_of(holder, tmp_path) == str(os.getpid())

@@ -51,7 +51,7 @@ def test_pool_keeps_working_with_the_thread_that_it_has():
 @needs_data_limit
 def test_call_that_needs_a_thread_fails_instead_of_hanging(tmp_path, call):
     setup = f"""
-import dengine._recipes.locks, dengine._recipes.mirrors
+import dengine._api.locks, dengine._api.mirrors
 store = dengine.open({str(tmp_path)!r})
 store.put("k", "v", ttl=60)
 """

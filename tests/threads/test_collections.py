@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 import dengine
+from dengine._api.leases.state import BaseLease, Renewals
 from dengine._core.calls import leases
 from dengine._core.calls.machines import build_command, get_machine_log, propose_sync
-from dengine._recipes.lease_state import BaseLease, Renewals
 from tests.machines.programs import as_if_killed
 from tests.support.engines import run
 from tests.support.processes import child, finish

@@ -21,8 +21,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from dengine._core.inspect.reader import PAGE
-from dengine._fsck.findings import Severity
-from dengine._fsck.verify import Verification
+from dengine.cli.fsck.findings import Severity
+from dengine.cli.fsck.verify import Verification
 from dengine.config import Strategy
 from dengine.errors import CorruptionError, FormatError, StorageError
 from tests.sim.disk import Disk

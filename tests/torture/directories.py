@@ -17,8 +17,8 @@ import msgspec
 from dengine import config
 from dengine._core.inspect.reader import PAGE, SEGMENT_DATA
 from dengine._core.node import status
-from dengine._fsck.scan import scan_directory
 from dengine._node.datadir import Directory, Setup, setup_of
+from dengine.cli.fsck.scan import scan_directory
 from dengine.store import Store
 from tests.sim.disk import Disk
 from tests.support.background import settle

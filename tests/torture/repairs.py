@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from random import Random
 
-from dengine._fsck.scan import scan_directory
+from dengine.cli.fsck.scan import scan_directory
 from tests.chaos.nodes import Node
 from tests.torture.run import DeadlineError, Run
 

@@ -11,16 +11,16 @@ from itertools import count
 import pytest
 
 import dengine
+from dengine._api import locks
 from dengine._model.interrupts import ignoring
-from dengine._recipes import locks
 from tests.support.cluster import eventually
 from tests.support.interrupts import runs_handlers
 
 FILES = (
-    "locks.py",
-    "leases.py",
-    "lease_requests.py",
-    "lease_state.py",
+    "locks/__init__.py",
+    "leases/threads.py",
+    "requests/_sync.py",
+    "leases/state.py",
     "once.py",
     "blocking.py",
     "_memoize.py",

@@ -1,6 +1,6 @@
 """Lease calls and key metadata lookups, for Engine and Store.
 
-The holder of a lease chooses when to renew it; see dengine/_recipes/leases.py.
+The holder of a lease chooses when to renew it; see dengine/_api/leases/threads.py.
 """
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport uint32_t, uint64_t
@@ -83,7 +83,7 @@ cdef list ended_leases(ReplicatedState state, bytes ids):
 
 
 def predecessor(Pin pin not None, bytes prefix not None, bytes key not None, uint64_t token):
-    """Return the fields of a QueuePosition (_recipes/locks.py) for `key` in a lock's queue."""
+    """Return the fields of a QueuePosition (_api/locks/) for `key` in a lock's queue."""
     cdef Scan scan = scan_of(pin.root, prefix, b"", None, None, False, KEYS)
     cdef const Item *item = scan.step()
     cdef const Item *found = NULL

@@ -555,7 +555,7 @@ cdef class SnapshotReader:
         return 0
 
     cdef int corrupt(self, str what) except -1:
-        # dengine._fsck extracts `what` from between the first ": " and the next ";".
+        # dengine.cli.fsck extracts `what` from between the first ": " and the next ";".
         raise CorruptionError(
             f"{fsdecode(self.path)}, offset {self.at}: {what}; nothing was changed; check the "
             "disk, then use the previous snapshot or a backup")

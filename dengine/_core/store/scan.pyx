@@ -252,7 +252,7 @@ cdef size_t count_others(Cursor *at, const Item **item, const Item *stop, bint r
 
 
 cdef inline bint is_named_like_lock(const Item *item) noexcept nogil:
-    """The same as `is_lock` in dengine/typed/_base.py, which cannot see the lease."""
+    """The same as `is_lock` in dengine/_api/typed/_base.py, which cannot see the lease."""
     cdef uint32_t i
     if item.key_size < <uint32_t>LOCK_SUFFIX_BYTES or memcmp(
             item.data + item.key_size - LOCK_SUFFIX_BYTES, LOCK_SEPARATOR, LOCK_SEPARATOR_BYTES):

@@ -231,7 +231,7 @@ cdef bytes finish(TxnBuilder builder):
 cdef int compare_fence(TxnBuilder builder, object fence) except -1:
     """Add the comparison that checks `fence`, a pair of lock name and fencing token.
 
-    Each contender for a lock has a key, and the oldest key holds it (see _recipes/locks.py).
+    Each contender for a lock has a key, and the oldest key holds it (see _api/locks/).
     Token 0 is rejected because it would match a lock that is not held.
     """
     cdef bytes waiters

@@ -11,6 +11,7 @@ import heapq
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from dengine._api.locks import is_lock_key
 from dengine._core.calls import history, writes
 from dengine._core.calls.writes import TxnResult, Write
 from dengine._core.http.access import UNRESTRICTED, Caller
@@ -22,7 +23,6 @@ from dengine._core.store.txn import (
 )
 from dengine._core.store.txn_builder import check_put, check_puts
 from dengine._model.outcomes import failure
-from dengine._recipes.locks import is_lock_key
 from dengine._security.permissions import restricted
 from dengine._server import gate
 from dengine._server.etcd.errors import (

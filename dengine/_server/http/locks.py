@@ -1,4 +1,4 @@
-"""The locks of dengine/_recipes/locks.py over HTTP.
+"""The locks of dengine/_api/locks/__init__.py over HTTP.
 
 /locks waits for a lock on the caller's behalf. /waiter has the steps for a client that waits by
 itself, with a watch.
@@ -13,14 +13,14 @@ from urllib.parse import quote, unquote_to_bytes
 
 import msgspec
 
+from dengine._api import backend, locks
 from dengine._core.calls import writes
 from dengine._core.calls.leases import predecessor
 from dengine._core.store.scan import Part
 from dengine._core.store.txn_builder import check_put, with_idempotency_key
-from dengine._local.watches import EngineWatch
+from dengine._embedded.watches import EngineWatch
 from dengine._model.arguments import check_ttl
 from dengine._model.names import WAITERS
-from dengine._recipes import backend, locks
 from dengine._security.permissions import authorize, restricted
 from dengine._server import gate
 from dengine._server.http.handler import Request, Response, idempotency_key, problem_response

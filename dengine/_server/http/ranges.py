@@ -21,7 +21,7 @@ from dengine._core.http.request import query_parameters
 from dengine._core.http.response import Problem
 from dengine._core.store.kv import Pin
 from dengine._core.store.scan import Part, Scan
-from dengine._local.ranges import Range
+from dengine._embedded.ranges import Range
 from dengine._model.arguments import CONSISTENCIES
 from dengine._model.json_fields import json_field
 from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, PAGE_ITEMS

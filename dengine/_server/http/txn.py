@@ -11,6 +11,7 @@ from urllib.parse import parse_qs
 
 from msgspec.json import encode
 
+from dengine._api.deletions import delete_in_chunks
 from dengine._core.calls.engine import EngineBase, write_expires_ms
 from dengine._core.calls.writes import TxnResult
 from dengine._core.http.body import without_bom
@@ -24,7 +25,6 @@ from dengine._core.store.txn_builder import (
 )
 from dengine._model.arguments import CONSISTENCIES
 from dengine._model.outcomes import OUTCOMES, sentence
-from dengine._recipes.deletions import delete_in_chunks
 from dengine._security.permissions import authorize, authorize_txn
 from dengine._server import gate
 from dengine._server.gate import incidents

@@ -16,7 +16,7 @@ from dengine._core.calls.engine import EngineBase
 from dengine._core.calls.pacing import SMALL_BYTES, TINY_BYTES
 from dengine._core.http.changes import event_text
 from dengine._core.http.response import Problem
-from dengine._local.watches import EngineWatch
+from dengine._embedded.watches import EngineWatch
 from dengine._model.outcomes import sentence
 from dengine._model.types import Event
 from dengine._security.permissions import authorize

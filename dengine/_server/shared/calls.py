@@ -11,17 +11,17 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from dengine._api.transact import RevisionGoneError
 from dengine._core.calls import leases
 from dengine._core.calls.pacing import SMALL_BYTES
 from dengine._core.node import status
 from dengine._core.shared.past import pin_at
 from dengine._core.shared.reads import pinned_page, range_size
 from dengine._core.store.scan import Part
-from dengine._local.ranges import Range
-from dengine._local.watches import EngineWatch
+from dengine._embedded.ranges import Range
+from dengine._embedded.watches import EngineWatch
 from dengine._model.arguments import CONSISTENCIES
 from dengine._model.types import MAX_PAGE_ITEMS, Event
-from dengine._recipes.transact import RevisionGoneError
 from dengine._server import gate
 from dengine._server.gate.backlog import Backlog
 from dengine._shared.handshake import OPTIONAL_PIN

@@ -7,19 +7,19 @@ from collections.abc import Awaitable, Collection
 from typing import TYPE_CHECKING
 
 from dengine import _later as later
+from dengine._api.backend import QueuePosition
+from dengine._api.interfaces import MachineProxy
 from dengine._core.calls.writes import as_bytes
 from dengine._core.shared.calls import EngineCalls
 from dengine._core.store.scan import Part
-from dengine._local.backend._async import AsyncCoreBackend
+from dengine._embedded.backend._async import AsyncCoreBackend
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import PAGE_ITEMS, Bytes, Consistency, Item, Page, item_of
-from dengine._recipes.backend import QueuePosition
-from dengine._recipes.interfaces import MachineProxy
 from dengine._shared.calls import SharedHandle, SharedMachine, machine_class
 
 if TYPE_CHECKING:
+    from dengine._api.transact._async import AsyncReader
     from dengine._machines.base import Machine
-    from dengine._recipes.transact._async import AsyncReader
 
 MAX_POSITION_S = 60  # for reading the position in a lock's queue, however long the lock may wait
 

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from itertools import starmap
 from typing import TYPE_CHECKING, Generic, TypeVar
 
+from dengine._api.transact import Bounds, KeyValue
 from dengine._core.store.scan import Part
-from dengine._recipes.transact import Bounds, KeyValue
 from dengine._shared.handshake import OPTIONAL_PIN
 from dengine._shared.pins import BaseRemotePin
 

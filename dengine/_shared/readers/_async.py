@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from dengine._api.transact import Bounds, KeyValue, Read
 from dengine._core.shared.calls import EngineCalls
-from dengine._local.read_view import AsyncPinReader
-from dengine._recipes.transact import Bounds, KeyValue, Read
+from dengine._embedded.read_view import AsyncPinReader
 from dengine._shared.pins import AsyncRemotePin
 from dengine._shared.readers import LazyReader
 

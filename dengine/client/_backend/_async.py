@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from dengine import _later as later
 from dengine import errors
 from dengine._api._async import AsyncDatabase
+from dengine._api.backend import QueuePosition, RangePart, WatchedKeys, Writes
+from dengine._api.interfaces import AsyncRangeIterator, AsyncWatch, MachineProxy
 from dengine._model.arguments import RangeArguments, check_consistency, check_keys
 from dengine._model.outcomes import OUTCOMES, values_too_large
 from dengine._model.types import Bytes, Consistency, Entry, Item, Page
-from dengine._recipes.backend import QueuePosition, RangePart, WatchedKeys, Writes
-from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch, MachineProxy
 from dengine.client._base import BaseClient
 from dengine.client._commands import kv, leases, ranges, txn
 from dengine.client._commands.kv import Request

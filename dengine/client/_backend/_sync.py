@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from dengine import _later as later
 from dengine import errors
 from dengine._api._sync import Database
+from dengine._api.backend import QueuePosition, RangePart, WatchedKeys, Writes
+from dengine._api.interfaces import MachineProxy, RangeIterator, Watch
 from dengine._model.arguments import RangeArguments, check_consistency, check_keys
 from dengine._model.outcomes import OUTCOMES, values_too_large
 from dengine._model.types import Bytes, Consistency, Entry, Item, Page
-from dengine._recipes.backend import QueuePosition, RangePart, WatchedKeys, Writes
-from dengine._recipes.interfaces import MachineProxy, RangeIterator, Watch
 from dengine.client._base import BaseClient
 from dengine.client._commands import kv, leases, ranges, txn
 from dengine.client._commands.kv import Request

@@ -7,11 +7,11 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple, Self
 
+from dengine._api.blocking import resolve, run_blocking
+from dengine._api.interfaces import AsyncBatch, BaseBatch, Batch
 from dengine._model.arguments import Fence, as_bytes
 from dengine._model.outcomes import Outcome
 from dengine._model.types import Bytes
-from dengine._recipes.blocking import resolve, run_blocking
-from dengine._recipes.interfaces import AsyncBatch, BaseBatch, Batch
 from dengine.client._commands import txn
 from dengine.client._commands.kv import Request
 from dengine.client._commands.ranges import messages

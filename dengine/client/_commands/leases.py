@@ -8,9 +8,9 @@ from collections.abc import Callable, Collection
 from typing import Any, TypeVar
 from urllib.parse import unquote_to_bytes
 
+from dengine._api.backend import QueuePosition
 from dengine._model.arguments import check_consistency, check_key
 from dengine._model.types import Bytes, Consistency, Item
-from dengine._recipes.backend import QueuePosition
 from dengine.client._commands.kv import Request, escaped, idempotency_header
 from dengine.client._connection import Response
 

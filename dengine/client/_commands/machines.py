@@ -7,10 +7,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
+from dengine._api.interfaces import MachineProxy
 from dengine._model.arguments import check_consistency
 from dengine._model.names import MSGPACK
 from dengine._model.types import Consistency
-from dengine._recipes.interfaces import MachineProxy
 from dengine.client._commands.kv import Request, idempotency_header
 from dengine.client._connection import Response
 from dengine.errors import RequestError

@@ -17,8 +17,8 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from dengine.deploy.plan import PROXY_PORTS
-from dengine.deploy.proxies import PROXY_FILES
+from dengine.cli.deploy.plan import PROXY_PORTS
+from dengine.cli.deploy.proxies import PROXY_FILES
 from tests.chaos.net import Network
 from tests.chaos.nodes import Node, build
 from tests.chaos.plan import Plan
@@ -92,7 +92,7 @@ def deploy(
 @contextmanager
 def proxy(name: str, cluster: Deployment, folder: Path) -> Iterator[None]:
     front = cluster.proxies[name]
-    text = (ROOT / "dengine" / "deploy" / PROXY_FILES[name]).read_text()
+    text = (ROOT / "dengine/cli/deploy" / PROXY_FILES[name]).read_text()
     text = SHIPPED_NODE.sub(cluster.address_of, text)
     config = folder / PROXY_FILES[name]
     (folder / "logs").mkdir(parents=True)

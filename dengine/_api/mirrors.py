@@ -1,0 +1,460 @@
+"""Mirrors: read-only dicts that a thread or a task keeps in sync with the keys under a prefix.
+
+A mirror applies the events of a watch. After a gap or an error, it reads all keys again and reports
+the difference as one event. feeds.py makes the requests.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import threading
+import weakref
+from abc import abstractmethod
+from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from contextlib import suppress
+from inspect import isawaitable, iscoroutine, iscoroutinefunction
+from typing import TYPE_CHECKING, Self, TypeVar, overload
+
+from dengine import errors
+from dengine._api.blocking import resolve, run_blocking
+from dengine._api.feeds import IDLE_CHECK_S, Feed, Source, State
+from dengine._api.interfaces import Watch
+from dengine._api.sets import TextSet
+from dengine._api.tasks import release_cancellation
+from dengine._model.arguments import check_consistency
+from dengine._model.types import Change, Consistency, Event, public
+from dengine._system.clock import monotonic
+from dengine._system.threads import start_thread
+
+if TYPE_CHECKING:
+    import asyncio
+
+EVENT_S = 0.002  # `wait` expects an event for this long, and then asks the store
+ASK_S = 5.0  # the timeout of that request
+JOIN_S = 0.5  # `close` waits for a callback, but only this long for a request
+CALLBACK_FAILED = "on_change raised an exception; the mirror keeps running"
+NOT_AWAITED = (
+    "on_change is async, but this mirror is blocking; pass a plain function, or use "
+    "Engine.mirror or AsyncClient.mirror"
+)
+CLOSED = "the mirror is closed"
+T = TypeVar("T")
+log = logging.getLogger("dengine.mirror")
+
+
+class Keys(TextSet[bytes], KeysView[bytes]):
+    """A keys view whose `in` also accepts str."""
+
+    def __contains__(self, key: object) -> bool:
+        return super().__contains__(key.encode() if isinstance(key, str) else key)
+
+    def __reversed__(self) -> Iterator[bytes]:
+        return reversed(list(self))
+
+
+class Items(TextSet[tuple[bytes, bytes]], ItemsView[bytes, bytes]):
+    """An items view whose `in` also accepts str keys and values."""
+
+    def __contains__(self, item: object) -> bool:
+        if not isinstance(item, tuple) or len(item) != 2:
+            return False
+        key, value = (each.encode() if isinstance(each, str) else each for each in item)
+        return super().__contains__((key, value))
+
+    def __reversed__(self) -> Iterator[tuple[bytes, bytes]]:
+        return reversed(list(self))
+
+
+class BaseMirror(Mapping[bytes, bytes]):
+    """The dict behind Mirror and AsyncMirror. Every read sees a whole revision."""
+
+    def __init__(
+        self,
+        feed: Feed,
+        on_change: Callable[[Event], object] | None,
+        consistency: Consistency | None,
+    ) -> None:
+        check_consistency(consistency)
+        self.revision: int = 0
+        """The store revision that the mirror reflects."""
+        self.stale: bool = False
+        """True while the mirror is not being updated, so the keys may be out of date."""
+        self.error: Exception | None = None
+        """The latest reason why the mirror is stale, or None. It keeps trying by itself."""
+        self._feed = feed
+        self._is_eventual = consistency == "eventual"
+        self._on_change = on_change
+        self._items: dict[bytes, bytes] = {}
+        self._generation = 0
+        self._lock = threading.RLock()  # a signal handler may read in the middle of a read
+        self._error: errors.Error | None = errors.ClosedError(
+            "the mirror is not open; use it inside its `with` block"
+        )
+
+    @abstractmethod
+    def _is_running(self) -> bool:
+        """Return whether the thread or task that updates the mirror exists in this process."""
+
+    def _check(self) -> None:
+        """Call this before taking the lock, which a fork may have left held."""
+        if self._error is not None:
+            raise self._error.again()
+        if not self._is_running():
+            raise errors.ForkedError("the mirror belongs to the parent process; create a new one")
+
+    def __getitem__(self, key: bytes | str) -> bytes:
+        self._check()
+        with self._lock:
+            return self._items[key.encode() if isinstance(key, str) else key]
+
+    def _stored(self, key: bytes) -> bytes | None:
+        self._check()
+        with self._lock:
+            return self._items.get(key)
+
+    if TYPE_CHECKING:  # the inherited method accepts text too
+
+        @overload
+        def get(self, key: bytes | str, /) -> bytes | None: ...
+        @overload
+        def get(self, key: bytes | str, /, default: T) -> bytes | T: ...
+        def get(self, key: bytes | str, /, default: object = None) -> object: ...
+
+    def __len__(self) -> int:
+        self._check()
+        with self._lock:
+            return len(self._items)
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self._snapshot())
+
+    def keys(self) -> KeysView[bytes]:
+        """Return a snapshot of the keys."""
+        return Keys(self._snapshot())
+
+    def values(self) -> ValuesView[bytes]:
+        """Return a snapshot of the values."""
+        return self._snapshot().values()
+
+    def items(self) -> ItemsView[bytes, bytes]:
+        """Return a snapshot of the (key, value) pairs."""
+        return Items(self._snapshot())
+
+    def __repr__(self) -> str:
+        return (
+            f"<dengine.{type(self).__name__} of {len(self._items)} keys at revision "
+            f"{self.revision}>"
+        )
+
+    def _snapshot(self) -> dict[bytes, bytes]:
+        self._check()
+        with self._lock:
+            return dict(self._items)
+
+    # --------------------------------------------------------------------------------- updates
+    @abstractmethod
+    def _notify(self) -> None:
+        """Wake the callers of `wait`."""
+
+    @abstractmethod
+    async def _wait_for_change(self, revision: int, seconds: float) -> bool:
+        """Return whether the mirror has left `revision`, or has ended, within `seconds`."""
+
+    @abstractmethod
+    async def _finish_callback(self, result: object) -> None:
+        """Handle what `on_change` has returned."""
+
+    async def _begin(self) -> None:
+        feed = self._feed
+        state = resolve(feed.source.read("eventual")) if self._is_eventual else feed.load()
+        self._items, self.revision, self._generation = await state
+        self.stale = self._is_eventual
+        self._error = None
+
+    def _end(self, error: errors.Error) -> None:
+        if self._error is None:
+            self._error, self.stale = error, True
+            self._notify()
+
+    def _advance(self, revision: int, expected: int | None = None) -> None:
+        """Move on to a revision that has the same keys, unless the mirror has left `expected`."""
+        with self._lock:
+            if revision <= self.revision or expected not in (None, self.revision):
+                return
+            self.revision = revision
+        self._notify()
+
+    def _process(self, found: Event | State | Exception) -> object:
+        """Process what the feed produced, and return the result of `on_change`, if it ran."""
+        if isinstance(found, Exception):
+            if type(found) is not type(self.error):
+                log.warning("a mirror is not being updated, and keeps trying: %s", found)
+            self.error, self.stale = found, True
+            return None
+        if self.error is not None:
+            log.info("a mirror is being updated again")
+        if isinstance(found, State):
+            return self._resync(found)
+        self.stale, self.error = False, None
+        if found.changes:
+            return self._apply(found)
+        self._advance(found.revision)
+        return None
+
+    async def _wait(self, revision: int, seconds: float | None, in_callback: bool) -> None:
+        self._check()
+        if in_callback and self.revision < revision:
+            raise RuntimeError(
+                "wait() inside on_change would never return, because the mirror "
+                "advances only after on_change returns"
+            )
+        end = monotonic() + (math.inf if seconds is None else seconds)
+        pause_s = EVENT_S
+        while self._error is None:
+            with self._lock:
+                current, count = self.revision, len(self._items)
+                is_comparable = self._generation == self._feed.source.generation()
+            if current >= revision and is_comparable:
+                break
+            if await self._wait_for_change(current, max(0.0, min(pause_s, end - monotonic()))):
+                pause_s = EVENT_S
+            elif (left := min(end - monotonic(), ASK_S)) > 0:
+                latest = await self._feed.unchanged_until(current, count, left)
+                if self._generation == self._feed.source.generation():
+                    self._advance(latest, current)
+                pause_s = IDLE_CHECK_S
+            else:
+                raise TimeoutError(
+                    f"timed out waiting for revision {revision}; the mirror is at "
+                    f"revision {self.revision}"
+                )
+        self._check()
+
+    def _apply(self, event: Event) -> object:
+        """Apply an event, then call `on_change`."""
+        changes = []
+        with self._lock:
+            # `wait` may have moved past changes that cancel out.
+            items = self._items if event.revision > self.revision else {}
+            for change in event.changes:
+                changes.append(change._replace(previous=items.get(change.key)))
+                if change.value is None:
+                    items.pop(change.key, None)
+                else:
+                    items[change.key] = change.value
+            self.revision = max(self.revision, event.revision)
+        self._notify()
+        return self._call_on_change(event.revision, changes)
+
+    def _resync(self, state: State) -> object:
+        """Replace the contents after a gap. Changes that cancelled out are not reported."""
+        items, revision, generation = state
+        before = self._items
+        changes = [
+            Change(key, items.get(key), revision, before.get(key))
+            for key in {**before, **items}
+            if items.get(key) != before.get(key)
+        ]
+        with self._lock:
+            self._items, self.revision, self._generation = items, revision, generation
+            self.stale, self.error = False, None
+        self._notify()
+        return self._call_on_change(revision, changes)
+
+    def _call_on_change(self, revision: int, changes: list[Change]) -> object:
+        if self._on_change is None or not changes:
+            return None
+        try:
+            return self._on_change(Event(revision, tuple(changes)))
+        except KeyboardInterrupt:
+            if threading.current_thread() is threading.main_thread():
+                raise
+            log.exception(CALLBACK_FAILED)
+        except BaseException:  # sys.exit() would end only the thread or task of the mirror
+            log.exception(CALLBACK_FAILED)
+        return None
+
+
+@public
+class Mirror(BaseMirror):
+    """A read-only dict that follows the keys under a prefix. Returned by `mirror`.
+
+    A background thread updates it and calls `on_change` after each event. The thread runs until the
+    mirror is closed or, if there is no `on_change`, garbage collected. Any thread may read it.
+    """
+
+    def __init__(
+        self,
+        source: Source,
+        on_change: Callable[[Event], object] | None,
+        consistency: Consistency | None,
+    ) -> None:
+        if iscoroutinefunction(on_change):
+            raise errors.RequestError(NOT_AWAITED)
+        self._closed = threading.Event()
+        super().__init__(feed := Feed(source, self._closed.wait), on_change, consistency)
+        self._change = threading.Condition()
+        self._pid = os.getpid()  # after a fork by uWSGI, the thread still seems to be alive
+        run_blocking(self._begin())
+        reference = weakref.ref(self) if on_change is None else lambda: self
+        self._thread = threading.Thread(
+            target=lambda: run_blocking(follow(reference, feed)), daemon=True, name="dengine-mirror"
+        )
+        start_thread(self._thread)
+
+    def wait(self, revision: int, timeout: float | None = None) -> None:
+        """Block until the mirror reflects `revision`, such as the one that a write returned.
+
+        Raises TimeoutError after `timeout` seconds.
+        """
+        run_blocking(self._wait(revision, timeout, self._thread is threading.current_thread()))
+
+    async def _wait_for_change(self, revision: int, seconds: float) -> bool:
+        with self._change:
+            return self._change.wait_for(
+                lambda: self.revision != revision or self._error is not None, seconds
+            )
+
+    async def _finish_callback(self, result: object) -> None:
+        if iscoroutine(result):
+            result.close()
+            log.error(NOT_AWAITED)
+
+    def _notify(self) -> None:
+        with self._change:
+            self._change.notify_all()
+
+    def _is_running(self) -> bool:
+        return self._pid == os.getpid()
+
+    def close(self) -> None:
+        """Stop updating the mirror. Later reads raise ClosedError."""
+        self._end(errors.ClosedError(CLOSED))
+        if not self._is_running():
+            return
+        self._feed.is_closed = True
+        self._closed.set()
+        if isinstance(watch := self._feed.watch, Watch):
+            watch.close()
+        while self._thread.is_alive() and self._thread is not threading.current_thread():
+            self._thread.join(JOIN_S)
+            if self._feed.is_waiting:
+                break
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+async def follow(reference: Callable[[], BaseMirror | None], feed: Feed) -> None:
+    """The body of a mirror's thread or task."""
+    ended = errors.ClosedError("the mirror's store, or its event loop, was closed")
+    try:
+        while (found := await feed.next()) is not None:
+            if (mirror := reference()) is None or mirror._error is not None:
+                break
+            await mirror._finish_callback(mirror._process(found))
+            if mirror._error is not None:
+                break
+            del mirror
+    except errors.ClosedError as error:
+        ended = error
+    finally:
+        await feed.end_watch()
+        if (mirror := reference()) is not None:
+            mirror._end(ended)
+
+
+@public
+class AsyncMirror(BaseMirror):
+    """A read-only dict that follows the keys under a prefix during an `async with` block.
+
+    A task in the current event loop updates it. `on_change` may be a coroutine function.
+    """
+
+    def __init__(
+        self,
+        source: Source,
+        on_change: Callable[[Event], object] | None,
+        consistency: Consistency | None,
+    ) -> None:
+        from asyncio import sleep
+
+        super().__init__(Feed(source, sleep), on_change, consistency)
+        self._waiting: set[tuple[asyncio.AbstractEventLoop, asyncio.Event]] = set()
+        self._task: asyncio.Task[None] | None = None
+
+    async def wait(self, revision: int, timeout: float | None = None) -> None:  # noqa: ASYNC109
+        """Wait until the mirror reflects `revision`. Raise TimeoutError after `timeout` seconds."""
+        from asyncio import current_task
+
+        await self._wait(revision, timeout, self._task is current_task())
+
+    async def _wait_for_change(self, revision: int, seconds: float) -> bool:
+        import asyncio
+
+        changed = asyncio.Event()
+        waiter = asyncio.get_running_loop(), changed
+        self._waiting.add(waiter)  # before the check, as the mirror may run in another thread
+        try:
+            if self.revision == revision and self._error is None:
+                async with asyncio.timeout(seconds):
+                    await changed.wait()
+        except TimeoutError:
+            return False
+        finally:
+            self._waiting.discard(waiter)
+        return True
+
+    def _notify(self) -> None:
+        for loop, changed in self._waiting.copy():
+            with suppress(RuntimeError):  # that loop is closed
+                loop.call_soon_threadsafe(changed.set)
+
+    def _is_running(self) -> bool:
+        return self._task is not None
+
+    async def __aenter__(self) -> Self:
+        from asyncio import create_task
+
+        await self._begin()
+        self._task = create_task(follow(lambda: self, self._feed))
+        self._task.add_done_callback(release_cancellation)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    async def aclose(self) -> None:
+        """Stop updating the mirror. Later reads raise ClosedError."""
+        self._end(errors.ClosedError(CLOSED))
+        from asyncio import current_task, get_running_loop, wait
+
+        task = self._task
+        if task is None or task is current_task():
+            return
+        if task.get_loop() is get_running_loop():
+            task.cancel()
+            await wait([task])
+            await self._feed.end_watch()  # in case the task was cancelled before it started
+        else:
+            with suppress(RuntimeError):  # that loop is closed
+                task.get_loop().call_soon_threadsafe(task.cancel)
+
+    async def _finish_callback(self, result: object) -> None:
+        if not isawaitable(result):
+            return
+        from asyncio import CancelledError
+
+        try:
+            await result
+        except (Exception, SystemExit):
+            log.exception(CALLBACK_FAILED)
+        except CancelledError:
+            if self._task is not None and self._task.cancelling():
+                raise
+            log.exception(CALLBACK_FAILED)  # something that on_change awaited was cancelled

@@ -1,0 +1,1 @@
+"""What typed views, caches and `once` need of a store."""

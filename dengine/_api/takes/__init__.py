@@ -1,0 +1,1 @@
+"""Reads and deletes a key in one commit, for `pop`."""
