@@ -11,7 +11,7 @@ TESTS ?=
 RUN := .venv/bin/python
 PIP = $(RUN) -m pip install --quiet --disable-pip-version-check --no-compile
 CORE := $(wildcard dengine/_core/*/*.pyx dengine/_core/*/*.pxd dengine/_core/*/*.h)
-SIM := $(wildcard tests/*/*.pyx tests/*/*.pxd)
+SIM := $(wildcard tests/campaigns/*/*.pyx tests/campaigns/*/*.pxd)
 QUICK_MODULES := 'sim/* torture/*'
 BENCH_MODULES := 'sim/bench_log sim/disk sim/memfs sim/views sim/work'
 
@@ -52,7 +52,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DELETE_ON_ERROR:
 .PHONY: help install runnable start-cluster start-node1 start-node2 start-node3 start-nginx test \
-        test-long test-all test-portable test-lowest cross arm sim mutants chaos torture life spec \
+        test-long test-all test-portable test-lowest cross arm sim mutants chaos torture operations spec \
         sanitize guard fuzz histories released lint bench bench-quick bench-peers wheel pure-wheel \
         wheels guest docs generate site release clean bench-baseline bench-compare test-python \
         soak help-all measurable start-shop threads lint-python lint-cython lint-types
@@ -132,77 +132,77 @@ test-python: ## run the quick tests with another interpreter, without using .ven
 	$(PYTEST) --tier quick $(TESTS)
 
 PORTABLE := tests/contract tests/store/test_store.py::test_kill_at_any_moment_loses_nothing_acknowledged
-CRASHES := tests/store/test_store.py tests/engine/test_processes.py tests/node/test_cluster.py tests/torture
+CRASHES := tests/store/test_store.py tests/engine/test_processes.py tests/node/test_cluster.py tests/campaigns/torture
 test-portable: $(BUILT_TESTS) $(INSTALLED) ## run the contract and crash tests on the backend for macOS: SHORT=1
 	DENGINE_PORTABLE=any-host $(PYTEST) --tier all $(if $(SHORT),$(PORTABLE) -k "not nginx and not secure",tests/contract $(CRASHES))
 
 ##@ Campaigns
 # FROM= sets the first seed; SEED= repeats a single run.
 chaos: $(BUILT_TESTS) $(INSTALLED) ## inject faults into real nodes, as root: MINUTES= RUNS= FROM= SEED=
-	$(RUN) -m tests.chaos $(if $(MINUTES),--minutes $(MINUTES)) $(if $(RUNS),--runs $(RUNS)) \
+	$(RUN) -m tests.campaigns.chaos $(if $(MINUTES),--minutes $(MINUTES)) $(if $(RUNS),--runs $(RUNS)) \
 		$(if $(FROM),--from $(FROM)) $(if $(SEED),--seed $(SEED))
 
 torture: $(BUILT_TESTS) $(INSTALLED) ## simulate power cuts, kill -9, damaged files: MINUTES= FROM= RUNS= ONLY=
-	$(RUN) -m tests.torture $(if $(MINUTES),--minutes $(MINUTES)) $(if $(RUNS),--runs $(RUNS)) \
+	$(RUN) -m tests.campaigns.torture $(if $(MINUTES),--minutes $(MINUTES)) $(if $(RUNS),--runs $(RUNS)) \
 		$(if $(FROM),--from $(FROM)) $(if $(ONLY),--only "$(ONLY)")
 
-life: $(BUILT_TESTS) $(INSTALLED) ## test failover, bursts, steady load, sick nodes, membership changes and operators' mistakes
-	$(RUN) -m tests.life.once
-	$(RUN) -m tests.life.once --nginx
+operations: $(BUILT_TESTS) $(INSTALLED) ## test failover, bursts, steady load, sick nodes, membership changes and operators' mistakes
+	$(RUN) -m tests.campaigns.operations.once
+	$(RUN) -m tests.campaigns.operations.once --nginx
 	$(RUN) -m tests.shared.campaign
 	$(RUN) -m tests.shared.readers
 	$(RUN) -m tests.shared.readers --cluster --faults 60
 	$(RUN) -m tests.shared.fuzzer
-	$(RUN) -m tests.life.handover
-	$(RUN) -m tests.life.isolate
-	$(RUN) -m tests.life.members
-	$(RUN) -m tests.life.members --strategy DiskFirst
-	$(RUN) -m tests.life.locks
-	$(RUN) -m tests.life.follow
-	$(RUN) -m tests.life.transfers
-	$(RUN) -m tests.life.outcomes
-	$(RUN) -m tests.life.memory
-	$(RUN) -m tests.life.scripts
-	$(RUN) -m tests.life.closing
-	$(RUN) -m tests.life.bursts
-	$(RUN) -m tests.life.steady
-	$(RUN) -m tests.life.sick
-	$(RUN) -m tests.life.slips
+	$(RUN) -m tests.campaigns.operations.handover
+	$(RUN) -m tests.campaigns.operations.isolate
+	$(RUN) -m tests.campaigns.operations.members
+	$(RUN) -m tests.campaigns.operations.members --strategy DiskFirst
+	$(RUN) -m tests.campaigns.operations.locks
+	$(RUN) -m tests.campaigns.operations.follow
+	$(RUN) -m tests.campaigns.operations.transfers
+	$(RUN) -m tests.campaigns.operations.outcomes
+	$(RUN) -m tests.campaigns.operations.memory
+	$(RUN) -m tests.campaigns.operations.scripts
+	$(RUN) -m tests.campaigns.operations.closing
+	$(RUN) -m tests.campaigns.operations.bursts
+	$(RUN) -m tests.campaigns.operations.steady
+	$(RUN) -m tests.campaigns.operations.sick
+	$(RUN) -m tests.campaigns.operations.slips
 
 soak: $(BUILT_TESTS) $(INSTALLED) ## check that memory, disk and descriptors level off, in an hour: MINUTES=
-	$(RUN) -m tests.life.soak $(if $(MINUTES),--minutes $(MINUTES))
+	$(RUN) -m tests.campaigns.operations.soak $(if $(MINUTES),--minutes $(MINUTES))
 
 threads: $(BUILT_TESTS) $(INSTALLED) ## run threaded programs with pauses at switches: SEEDS= FROM= MINUTES= ONLY=
-	$(RUN) -m tests.threads $(if $(SEEDS),--seeds $(SEEDS)) $(if $(FROM),--from $(FROM)) \
+	$(RUN) -m tests.campaigns.threads $(if $(SEEDS),--seeds $(SEEDS)) $(if $(FROM),--from $(FROM)) \
 		$(if $(MINUTES),--minutes $(MINUTES)) $(if $(ONLY),--only "$(ONLY)")
 
 sim: $(BUILT_TESTS) $(INSTALLED) ## run the cluster simulator: SEEDS= FROM= WORKERS= MINUTES= SEED= TRACE=1
-	$(RUN) -m tests.sim $(if $(SEEDS),--seeds $(SEEDS)) $(if $(FROM),--from $(FROM)) \
+	$(RUN) -m tests.campaigns.sim $(if $(SEEDS),--seeds $(SEEDS)) $(if $(FROM),--from $(FROM)) \
 		$(if $(WORKERS),--workers $(WORKERS)) $(if $(MINUTES),--minutes $(MINUTES)) \
 		$(if $(TRACE),--trace) $(if $(SEED),--seed $(SEED))
 
 mutants: $(BUILT_TESTS) $(INSTALLED) ## check that the tests detect known bugs: ONLY= SOME= SEEDS= RESUME=1
-	$(RUN) -m tests.mutants $(if $(ONLY),--only $(ONLY)) $(if $(SOME),--some $(SOME)) \
+	$(RUN) -m tests.campaigns.mutants $(if $(ONLY),--only $(ONLY)) $(if $(SOME),--some $(SOME)) \
 		$(if $(SEEDS),--seeds $(SEEDS)) $(if $(RESUME),--resume)
 
 spec: $(BUILT_TESTS) .venv/spec ## model-check the TLA+ specification (needs java): ONLY=
-	$(RUN) -m tests.spec $(if $(ONLY),--only "$(ONLY)")
-	$(if $(ONLY),,$(RUN) -m tests.spec.traces)
+	$(RUN) -m tests.campaigns.spec $(if $(ONLY),--only "$(ONLY)")
+	$(if $(ONLY),,$(RUN) -m tests.campaigns.spec.traces)
 
 N ?= 10
 OPERATIONS ?= 1000000
 histories: $(BUILT_TESTS) $(INSTALLED) ## check long histories for linearizability: N= OPERATIONS= SEED= FROM=
-	$(RUN) -m tests.check.campaign --histories $(N) --operations $(OPERATIONS) \
+	$(RUN) -m tests.campaigns.histories.campaign --histories $(N) --operations $(OPERATIONS) \
 		$(if $(SEED),--seed $(SEED)) $(if $(FROM),--from $(FROM))
 
 sanitize: $(BUILT_TESTS) $(INSTALLED) ## run ASan, UBSan and TSan: SECONDS= SHORT=1
-	$(RUN) -m tests.sanitize $(if $(SHORT),--short) $(if $(SECONDS),--seconds $(SECONDS))
+	$(RUN) -m tests.campaigns.sanitize $(if $(SHORT),--short) $(if $(SECONDS),--seconds $(SECONDS))
 
-guard: $(BUILT_TESTS) $(INSTALLED) ## compare instruction counts with tests/guard.json: UPDATE=1
-	$(RUN) -m tests.guard $(if $(UPDATE),--update)
+guard: $(BUILT_TESTS) $(INSTALLED) ## compare instruction counts with tests/campaigns/guard.json: UPDATE=1
+	$(RUN) -m tests.campaigns.guard $(if $(UPDATE),--update)
 
 fuzz: $(BUILT_TESTS) $(INSTALLED) ## fuzz the parsers: SECONDS= SEED=
-	$(RUN) -m tests.fuzz $(if $(SECONDS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED))
+	$(RUN) -m tests.campaigns.fuzz $(if $(SECONDS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED))
 
 ##@ Develop
 install: $(BUILT) $(INSTALLED) ## build dengine into .venv, with the test and lint tools

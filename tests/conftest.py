@@ -32,7 +32,7 @@ from tests.support.compiled import SkipUnbuilt
 from tests.support.fake_node import Peer, serving
 from tests.support.sample import outside_the_sample
 
-COMPILED = importlib.util.find_spec("tests.sim.live") is not None
+COMPILED = importlib.util.find_spec("tests.campaigns.sim.live") is not None
 LEAK_CHECKED = (
     "tests/core/",
     *(
@@ -47,8 +47,8 @@ GARBAGE = 50_000  # allocations between two garbage collections
 DEBUGGED = (
     *LEAK_CHECKED,
     "tests/http/",
-    "tests/chaos/test_parts.py",
-    "tests/torture/test_torture.py::test_kills",
+    "tests/campaigns/chaos/test_parts.py",
+    "tests/campaigns/torture/test_torture.py::test_kills",
     *(f"tests/store/test_{name}.py" for name in ("batch", "foreign_files", "mapping", "ranges")),
     *(f"tests/engine/test_{name}.py" for name in ("engine", "lifecycle")),
     *(
@@ -58,13 +58,13 @@ DEBUGGED = (
 )
 # Each worker starts with its share of the longest tests, so that none of them is left for the end.
 LONG = (
-    "tests/chaos/test_chaos.py",
+    "tests/campaigns/chaos/test_chaos.py",
     "tests/store/test_corruption.py",
     "tests/http/test_generated_clients.py",
-    "tests/life/",
+    "tests/campaigns/operations/",
     "tests/node/test_membership.py",
     "tests/pure/test_wheel.py::test_contract_suite",
-    "tests/torture/",
+    "tests/campaigns/torture/",
 )
 ALL_LONG = re.compile(r"^pytestmark = .*pytest\.mark\.long", re.MULTILINE)
 LONG_TIMEOUT_S = 600  # pyproject.toml has the limit of a quick test
@@ -246,7 +246,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
         return True  # such a file may import packages that `make test` does not install
     if not COMPILED:
         return None
-    from tests.sim.live import COUNTED
+    from tests.campaigns.sim.live import COUNTED
 
     name = str(collection_path.relative_to(ROOT))
     wanted = name.startswith(tuple(test.partition("::")[0] for test in DEBUGGED))
@@ -288,7 +288,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item], config: pytest.Confi
         items[:] = spread(items)
     if not COMPILED:
         return
-    from tests.sim.live import COUNTED
+    from tests.campaigns.sim.live import COUNTED
 
     for item in items:
         if COUNTED and not item.nodeid.startswith(DEBUGGED):
@@ -308,7 +308,7 @@ def _check_for_leaks(request: pytest.FixtureRequest) -> Iterator[None]:
     if not COMPILED or not request.node.nodeid.startswith(LEAK_CHECKED):
         yield
         return
-    from tests.sim.live import COUNTED, blocks
+    from tests.campaigns.sim.live import COUNTED, blocks
 
     before = blocks() if COUNTED else {}
     yield

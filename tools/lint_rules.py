@@ -295,15 +295,15 @@ def test_no_error_is_swallowed() -> None:
 
 # Campaigns, which inject faults in real time, and a user's program.
 REAL_TIME = (
-    "chaos/",
-    "life/",
-    "torture/",
-    "check/history_client",
+    "campaigns/chaos/",
+    "campaigns/operations/",
+    "campaigns/torture/",
+    "campaigns/histories/history_client",
     "http/paused",
     "shared/campaign",
     "shared/readers",
-    "threads/switches",
-    "threads/programs",
+    "campaigns/threads/switches",
+    "campaigns/threads/programs",
 )
 MAY_SLEEP = {
     "write_and_check": "paces its load",

@@ -1,4 +1,4 @@
-"""Reads the outcomes of commands from the log. tests/spec/machines.tla models the protocol.
+"""Reads the outcomes of commands from the log. tests/campaigns/spec/machines.tla is its model.
 
 Nodes run commands at once, but report an outcome only when the log has recorded it:
 

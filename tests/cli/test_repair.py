@@ -8,9 +8,9 @@ import pytest
 
 import dengine
 from dengine.errors import CorruptionError
+from tests.campaigns.torture.directories import contents, fill, small_store
 from tests.cli.invoke import dengine as run
 from tests.released.make import unpacked
-from tests.torture.directories import contents, fill, small_store
 
 PUTS = 120
 JUMP = 1_000_000_000

@@ -10,7 +10,7 @@ import pytest
 
 from dengine import AsyncClient, errors
 from dengine.client import _groups
-from tests.check.history import Operation
+from tests.campaigns.histories.history import Operation
 from tests.shared.processes import paused
 from tests.support.cluster import Cluster, request
 from tests.support.engines import run, until
@@ -209,7 +209,7 @@ def test_forbidden_key_affects_one_get(tmp_path):
 @pytest.mark.long
 def test_history_is_linearizable(tmp_path):
     """Writes go to the leader and reads to a follower. Halfway, the leader is killed."""
-    from tests.check.search import search_all  # `make test` does not compile it
+    from tests.campaigns.histories.search import search_all  # `make test` does not compile it
 
     async def record(kind, key, call, value=None):
         start = time.monotonic_ns()

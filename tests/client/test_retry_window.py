@@ -19,7 +19,7 @@ from dengine.cli.deploy import proxies
 from dengine.cli.deploy.plan import Plan
 from dengine.client._retry import DEADLINE_WINDOW_S, RETRY_WINDOW_S
 from dengine.config._schema import Http
-from tests.chaos.ground import missing
+from tests.campaigns.chaos.ground import missing
 from tests.support.cluster import ROOT
 
 HTTP = Http()

@@ -16,8 +16,8 @@ from dengine._core.base.interfaces import Status
 from dengine._core.http.response import NUMBERS, Problem, problem, title
 from dengine._model.outcomes import OUTCOMES, Action, Data, OutcomeSpec, conflict, failure
 from dengine.client import Client
+from tests.campaigns.sim import outcomes
 from tests.http.harness import Server, request, serving
-from tests.sim import outcomes
 from tests.support.cluster import ROOT
 from tests.support.fake_node import Peer, drop
 from tests.support.fake_node import serving as serving_kv

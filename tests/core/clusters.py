@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.sim import history
+from tests.campaigns.sim import history
 
 SECOND = 1_000_000
 

@@ -13,9 +13,9 @@ import pytest
 from dengine._core.node import control
 from dengine._core.shared.table import NodeTable
 from dengine.errors import CorruptionError
+from tests.campaigns.sim import views
+from tests.campaigns.sim.nodes import PATH
 from tests.core.clusters import write
-from tests.sim import views
-from tests.sim.nodes import PATH
 
 MS, SECOND = 1000, 1_000_000
 STRATEGIES = pytest.mark.parametrize("strategy", [0, 1], ids=["DiskFirst", "MemFirst"])

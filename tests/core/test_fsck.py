@@ -6,9 +6,9 @@ import pytest
 
 from dengine.cli.fsck.findings import Severity
 from dengine.cli.fsck.verify import Verification
+from tests.campaigns.torture.start import reader_of
 from tests.core.histories import History
 from tests.core.small_logs import FIRST_CRC
-from tests.torture.start import reader_of
 
 SEEDS = 300
 BATCHES = 3

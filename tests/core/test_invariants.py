@@ -12,9 +12,9 @@ import sys
 import pytest
 
 from dengine.errors import InvariantError
+from tests.campaigns.mutants import plant
+from tests.campaigns.sim.bare import BareRaft
 from tests.core.bare_rafts import APPEND
-from tests.mutants import plant
-from tests.sim.bare import BareRaft
 from tests.support.builds import PLANTED, why_not
 
 
@@ -37,7 +37,7 @@ def test_the_error_names_the_invariant():
 )
 def test_a_mutant_stops_its_node(mutant, rule):
     done = subprocess.run(
-        [sys.executable, "-m", "tests.mutants.seeds", "300"],
+        [sys.executable, "-m", "tests.campaigns.mutants.seeds", "300"],
         env={
             **os.environ,
             "PYTHONPATH": str(PLANTED),

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.sim import live
+from tests.campaigns.sim import live
 from tests.support.cluster import ROOT
 
 LEAKY_TESTS = """

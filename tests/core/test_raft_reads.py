@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from tests.campaigns.sim.bare import BareRaft
 from tests.core.bare_rafts import (
     APPEND,
     DURABLE,
@@ -15,7 +16,6 @@ from tests.core.bare_rafts import (
     leader,
     serving,
 )
-from tests.sim.bare import BareRaft
 
 
 def test_no_read_before_the_no_op_of_the_term_is_committed():

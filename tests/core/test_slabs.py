@@ -6,12 +6,12 @@ import sys
 
 import pytest
 
-import tests.sim.store  # noqa: F401 - the child processes need it compiled
+import tests.campaigns.sim.store  # noqa: F401 - the child processes need it compiled
 
 LEAKS = """
 import ctypes, gc, random
 from dengine._core.store.kv import KV
-from tests.sim.store import blocks, bytes_used, check, limit_allocations
+from tests.campaigns.sim.store import blocks, bytes_used, check, limit_allocations
 
 class Info(ctypes.Structure):
     # uordblks, bytes in use, is the eighth of ten
@@ -71,7 +71,7 @@ DROPPED = """
 import os
 from pathlib import Path
 from dengine._core.store.kv import KV
-from tests.sim.store import blocks
+from tests.campaigns.sim.store import blocks
 
 def resident():
     return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") >> 20

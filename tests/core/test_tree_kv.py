@@ -15,7 +15,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from dengine._core.store.kv import KV, Pin
 from dengine.errors import TooLargeError
-from tests.sim.store import bytes_used, check, limit_allocations
+from tests.campaigns.sim.store import bytes_used, check, limit_allocations
 
 FANOUT = 32
 BUCKET_KEYS = 384

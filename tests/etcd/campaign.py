@@ -18,7 +18,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 
-from tests.chaos.ground import obey_signals
+from tests.campaigns.chaos.ground import obey_signals
 from tests.etcd import watches
 from tests.etcd.compare import Comparison, Difference, Side, comparing, shrink
 from tests.etcd.grpc_side import GrpcSide

@@ -15,13 +15,13 @@ from pathlib import Path
 import pytest
 
 from dengine import Client
+from tests.campaigns.torture.disks import Mode, library
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.grpc_client import Channel, framed, needs_grpc
 from tests.etcd.harness import WITHIN_S, Stream, b64, call
 from tests.etcd.test_grpc import watch
 from tests.security.harness import create_token, token_request
 from tests.support.cluster import ROOT, eventually, request
-from tests.torture.disks import Mode, library
 
 pytestmark = [pytest.mark.long, needs_grpc]
 MIB = 1 << 20

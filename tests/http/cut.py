@@ -23,7 +23,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.chaos.net import HOST, Network
+from tests.campaigns.chaos.net import HOST, Network
 from tests.support.cluster import ROOT, START_S, eventually, shipped_with
 
 HTTP, HEALTH, RAFT, FRONT, BALANCER = 8081, 10001, 9081, 8080, 8090

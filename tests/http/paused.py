@@ -17,7 +17,7 @@ import time
 from http.client import HTTPConnection
 from pathlib import Path
 
-from tests.chaos.net import HOST, Network
+from tests.campaigns.chaos.net import HOST, Network
 from tests.http.cut import HTTP, node, running, send
 from tests.support.cluster import START_S, eventually
 from tests.support.preload import build_library

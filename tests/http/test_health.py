@@ -22,8 +22,8 @@ from dengine._server.http.health import Health
 from dengine._server.http.metrics import BASE, COUNTERS, CURRENT, LATENCY
 from dengine._system.files import Files
 from dengine.errors import RequestError, StorageError
+from tests.campaigns.sim.fake_driver import FakeDriver
 from tests.http.harness import Client, Server, get, request, serving
-from tests.sim.fake_driver import FakeDriver
 from tests.support.cluster import free_ports
 
 

@@ -9,8 +9,8 @@ import pytest
 from dengine._server import gate
 from dengine._server.http.handler import Response
 from dengine._server.route_table import ROUTES
+from tests.campaigns.operations.bursts import table
 from tests.http.harness import Server, get, request, serving
-from tests.life.bursts import table
 
 VALUE = b"v" * 1000
 BODY = b" " * (2 * gate.SMALL) + b"{}"

@@ -11,9 +11,9 @@ import pytest
 import dengine
 from dengine._machines.sources import function_hash
 from dengine.errors import FormatError
+from tests.campaigns.rollouts.changes import Release
+from tests.campaigns.rollouts.nodes import instances, own_modules
 from tests.cli.invoke import dengine as cli
-from tests.deployments.changes import Release
-from tests.deployments.nodes import instances, own_modules
 from tests.machines.ledger import Ledger
 from tests.machines.programs import as_if_killed
 from tests.support.cluster import Cluster

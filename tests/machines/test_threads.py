@@ -5,9 +5,9 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import dengine
+from tests.campaigns.threads.tally import Tally
 from tests.support.cluster import eventually
 from tests.support.engines import run
-from tests.threads.tally import Tally
 
 COMMANDS = 30
 

@@ -17,10 +17,10 @@ from dengine import config
 from dengine._node.datadir import Directory
 from dengine.errors import FormatError
 from dengine.store import Store
+from tests.campaigns.torture.directories import contents
 from tests.released.versions import LEVEL
 from tests.support.builds import FAILING, why_not
 from tests.support.processes import WAIT_S
-from tests.torture.directories import contents
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(why_not()), reason=why_not())]
 

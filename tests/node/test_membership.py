@@ -11,8 +11,8 @@ from click.testing import Result
 
 import dengine
 from dengine.errors import FormatError
+from tests.campaigns.operations import members
 from tests.cli.invoke import dengine as cli
-from tests.life import members
 from tests.support.cluster import Cluster, eventually
 
 SETTLE_S = 20.0

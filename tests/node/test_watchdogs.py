@@ -15,8 +15,8 @@ import dengine
 from dengine import Store
 from dengine._core.node import status
 from dengine._server.http.metrics import COUNTERS, CURRENT, Metrics
-from tests.chaos import report
-from tests.chaos.run import Verdict, take_metrics
+from tests.campaigns.chaos import report
+from tests.campaigns.chaos.run import Verdict, take_metrics
 
 pytestmark = pytest.mark.long
 

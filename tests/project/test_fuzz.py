@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from tests import fuzz
+from tests.campaigns import fuzz
 
 pytestmark = pytest.mark.long
 

@@ -7,8 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dengine import Client, Refused
-from tests.deployments.changes import ANN, CHANGES, FIELD, RECORDS
-from tests.deployments.nodes import install
+from tests.campaigns.rollouts.changes import ANN, CHANGES, FIELD, RECORDS
+from tests.campaigns.rollouts.nodes import install
 from tests.released.versions import OLD, PREVIOUS, THIS, Mixed, run
 from tests.support.cluster import eventually, request
 

@@ -21,9 +21,9 @@ import pytest
 from dengine import Client
 from dengine._security.ca import CertSpec, write_certificates
 from dengine.errors import AccessError
-from tests.chaos.ground import missing
-from tests.chaos.net import Network
-from tests.chaos.nodes import HEALTH, HTTP, RAFT, Node
+from tests.campaigns.chaos.ground import missing
+from tests.campaigns.chaos.net import Network
+from tests.campaigns.chaos.nodes import HEALTH, HTTP, RAFT, Node
 from tests.released.versions import OLD, PREVIOUS, THIS, output
 from tests.support.cluster import ROOT, eventually, shipped_with
 

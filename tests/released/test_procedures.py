@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from tests.life.slips.site import ALL, Site
+from tests.campaigns.operations.slips.site import ALL, Site
 from tests.released import versions
 
 pytestmark = pytest.mark.released(versions.PREVIOUS)

@@ -11,6 +11,7 @@ import pytest
 
 import dengine
 from dengine._core.node.status import cluster_version
+from tests.campaigns.torture.directories import contents
 from tests.cli.invoke import dengine as cli
 from tests.released import versions
 from tests.released.content import content
@@ -19,7 +20,6 @@ from tests.released.test_released import agree, check_contents
 from tests.released.versions import LEVEL, LEVELS, OLD, PREVIOUS, Mixed
 from tests.support.cluster import eventually, request
 from tests.support.requirements import needs_program
-from tests.torture.directories import contents
 
 RISE = f"the cluster version was raised to {LEVEL}"
 BELOW = [release for release, level in LEVELS.items() if level < LEVEL][::-1]

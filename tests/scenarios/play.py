@@ -14,9 +14,15 @@ from pathlib import Path
 from typing import Any
 
 from dengine.errors import Error
-from tests.sim import history
-from tests.sim.stage import Stage
-from tests.sim.views import build_frame, build_members, decode_command, encode_put, encode_record
+from tests.campaigns.sim import history
+from tests.campaigns.sim.stage import Stage
+from tests.campaigns.sim.views import (
+    build_frame,
+    build_members,
+    decode_command,
+    encode_put,
+    encode_record,
+)
 
 MS, SECOND = 1000, 1_000_000
 TIMEOUT_US = 30 * SECOND  # for `until`

@@ -31,8 +31,8 @@ import msgspec
 import dengine
 from dengine._api.blocking import resolve, run_blocking
 from dengine.errors import ConflictError
-from tests.check import witness
-from tests.check.history import Operation
+from tests.campaigns.histories import witness
+from tests.campaigns.histories.history import Operation
 from tests.shared.processes import WAIT_S, engine_on, helpers, kill, node_pid, paused
 from tests.support.cluster import eventually
 from tests.support.results import print_result

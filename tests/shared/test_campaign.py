@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.check.history import Operation
+from tests.campaigns.histories.history import Operation
 from tests.shared.campaign import COUNTER, violations
 from tests.support.processes import child
 

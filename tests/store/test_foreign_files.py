@@ -18,10 +18,10 @@ import dengine
 from dengine._node.datadir import Directory
 from dengine._system.unix import address_of
 from dengine.errors import CorruptionError, LockedError, StorageError
+from tests.campaigns.torture.directories import fill, small_store
 from tests.cli.invoke import dengine as run
 from tests.support.cluster import Cluster, eventually
 from tests.support.engines import run as run_async
-from tests.torture.directories import fill, small_store
 
 PUTS = 120
 PAGE = 4096

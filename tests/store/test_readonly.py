@@ -18,12 +18,12 @@ from dengine._node.downtime import read_offsets, write_offsets
 from dengine._shared.attachment import Attachment
 from dengine._system.dirlock import shared_lock
 from dengine._system.files import Files
+from tests.campaigns.torture import corrupt
+from tests.campaigns.torture.directories import HOW
+from tests.campaigns.torture.start import PATH
 from tests.shared.ledger import Ledger
 from tests.support.cluster import Cluster, eventually
 from tests.support.processes import child, finish, in_fork
-from tests.torture import corrupt
-from tests.torture.directories import HOW
-from tests.torture.start import PATH
 
 DATA = {b"user/%d" % i: b'"name %d"' % i for i in range(30)}
 

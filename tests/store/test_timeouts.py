@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
+from tests.campaigns.torture.disks import Mode, library
 from tests.support.cluster import ROOT
-from tests.torture.disks import Mode, library
 
 pytestmark = pytest.mark.long
 

@@ -3,7 +3,7 @@
 from dengine import Engine, Store
 from dengine._core.node import status
 from dengine.cli.fsck.scan import scan_directory
-from tests.sim.workers import are_idle
+from tests.campaigns.sim.workers import are_idle
 from tests.support.cluster import eventually
 
 WAIT_S = 20.0

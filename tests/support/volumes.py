@@ -11,7 +11,7 @@ import pytest
 
 from dengine import Database
 from dengine.errors import NoSpaceError
-from tests.chaos.ground import missing
+from tests.campaigns.chaos.ground import missing
 from tests.support.cluster import ROOT, SLOWDOWN
 
 RUN_S = 120.0 * SLOWDOWN

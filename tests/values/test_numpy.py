@@ -19,7 +19,7 @@ from sqlmodel import Field, SQLModel
 import dengine
 from dengine import errors
 from dengine._values import npy
-from tests.fuzz import mutated
+from tests.campaigns.fuzz import mutated
 
 GRID = np.arange(24, dtype="float32").reshape(2, 3, 4)
 RECORDS = np.dtype([("id", "u1"), ("at", "M8[10ms]"), ("xy", [("x", "f8", (2,))])], align=True)

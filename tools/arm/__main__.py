@@ -53,7 +53,7 @@ def user() -> bool:
 
 
 def mixed() -> bool:
-    command = [sys.executable, "-m", "pytest", "tests/arm/mixed.py"]
+    command = [sys.executable, "-m", "pytest", "tests/campaigns/arm/mixed.py"]
     environment = os.environ | {"TEST_SLOWDOWN": SLOWDOWN}
     return subprocess.run(command, cwd=build.ROOT, env=environment).returncode == 0
 

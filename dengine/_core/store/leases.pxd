@@ -56,7 +56,7 @@ cdef inline uint64_t keys_of(const Item *lease) noexcept nogil:
 cdef uint64_t id_of(const Item *lease) noexcept nogil
 
 # A lock key has the form NAME/lock@ID, where ID is the key's own lease in hexadecimal (see
-# dengine/_api/locks/__init__.py). From cluster version 3 on, it is removed only when its lease ends.
+# dengine/_api/locks/). From cluster version 3 on, it is removed only when its lease ends.
 cdef enum:
     LOCK_SEPARATOR_BYTES = 6
     LOCK_ID_DIGITS = 16

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.chaos.ground import obey_signals
+from tests.campaigns.chaos.ground import obey_signals
 from tests.etcd.clients import environment
 from tests.etcd.clients.gateways import Dengine
 from tests.etcd.clients.store import Etcd, Running, Store

@@ -1,0 +1,1 @@
+"""Long runs that inject faults, and the checkers of their results. Each has a make target."""
