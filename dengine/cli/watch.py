@@ -82,9 +82,8 @@ def follow(
     output = standard_output()
     try:
         for event in islice(found, limit):
-            output.writelines(
-                line_of(each.key, each.value, event.revision) for each in event.changes
-            )
+            for each in event.changes:
+                output.write(line_of(each.key, each.value, event.revision))
             output.flush()
     except errors.UnavailableError as error:
         raise errors.UnavailableError(f"{error}; resume with --since {found.revision}") from None

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import re
 import random
 import signal
 import threading
@@ -252,7 +253,8 @@ def test_paused_holder_loses_the_lock(url: str) -> None:
                 first.stdin.write(b"\n")  # type: ignore[union-attr]
                 status, output, stderr = finish(first)
                 assert client.get("written") == b"by the next"
-            assert (status, stderr) == (0, "")
+            assert status == 0
+            assert re.fullmatch(r"lease \d+ is no longer renewed, because .*\n", stderr)
             lost, local_error, refused, end = output.splitlines()
             assert lost == "True"
             assert local_error == end

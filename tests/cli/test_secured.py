@@ -168,6 +168,7 @@ def use_keys(nodes: Secured) -> None:
     nodes.do("delete", "app/b", token=web)
     assert "lacks 'write' on 'b'" in nodes.do("put", "b", "1", token=web, status=1)
     assert "lacks 'admin'" in nodes.do("transfer", token=web, status=1)
+    assert "app/lock\tholds" in nodes.do("lock list", "app/", token=web)
     log = nodes.directory / "run.log"
     with nodes.process(
         log, "run", "--lead", "app/job", "--", "sh", "-c", "echo $DENGINE_LOCK; exit 9"

@@ -68,6 +68,7 @@ async def close_during_handshake(root: Path) -> None:
     with socket.create_server(("127.0.0.1", second.raft)) as silent:
         async with Engine.open(first.config):
             connection, _ = await asyncio.to_thread(silent.accept)
+            await asyncio.to_thread(connection.recv, 1)
         connection.close()
 
 

@@ -13,8 +13,9 @@ from tests.support.cluster import ROOT
 pytestmark = pytest.mark.long
 
 SOURCES = {
+    "setup.cfg": "[options]\npackages = find:\n",
     "dengine/__init__.py": "",
-    "dengine/_core/__init__.py": "",
+    "dengine/errors.py": "ConfigError = Exception\n",
     "dengine/_core/base/__init__.py": "",
     "dengine/_core/base/number.h": "#ifndef NUMBER\n#define NUMBER 1\n#endif\n",
     "dengine/_core/base/number.pyx": 'cdef extern from "number.h":\n  int NUMBER\nprint(NUMBER)\n',
@@ -39,9 +40,8 @@ def python(directory, *arguments, **environment):
 def built(tmp_path_factory):
     """A checkout with one small module, built in place."""
     root = tmp_path_factory.mktemp("built")
-    copied = {
-        name: (ROOT / name).read_text() for name in ("setup.py", "dengine/_system/cgroups.py")
-    }
+    names = "setup.py", "dengine/_system/cgroups.py", "dengine/_core/__init__.py"
+    copied = {name: (ROOT / name).read_text() for name in names}
     for name, text in (SOURCES | copied).items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(text)

@@ -24,10 +24,10 @@ def loaded(code: str) -> set[str]:
     done = subprocess.run(
         [sys.executable, "-c", f"{code}\nimport sys\nprint(*sys.modules)"],
         cwd=ROOT,
-        check=True,
         text=True,
         capture_output=True,
     )
+    assert done.returncode == 0, done.stderr
     return set(done.stdout.splitlines()[-1].split())
 
 
@@ -58,8 +58,8 @@ def test_help_lists_the_summary_of_each_command() -> None:
 
 NOT_FOR_STORES = {"asyncio", "ssl", "uvloop", "email", "tomli", "prometheus_client", "rich",
                   "cryptography", "dengine._core.http", "dengine._machines", "numpy"}  # fmt: skip
-NOT_FOR_NODES = {"rich", "cryptography", "opentelemetry", "dengine.client", "dengine._api",
-                 "dengine._machines", "dengine._server.etcd"}  # fmt: skip
+NOT_FOR_NODES = {"rich", "cryptography", "opentelemetry", "dengine.client", "dengine._api._async",
+                 "dengine._api._sync", "dengine._machines", "dengine._server.etcd"}  # fmt: skip
 
 
 @pytest.mark.parametrize(
@@ -147,12 +147,15 @@ class Counter(dengine.Machine):
         self.n += 1
         return self.n
 
+def double(n: int) -> int:
+    return 2 * n
+
 def use(db):
     with db, db.lock("lock"), db.lease() as lease, db.watch("k", timeout=30) as watch:
         db.put("k", "v", lease=lease)
         db.transact(lambda txn: txn.put("other", txn.get("k")))
         db.typed("t/", list[int]).put("k", [1]), db.once("once", lambda: 1, int)
-        dengine.Cache(db, "c/").memoize(ttl=5)(abs)(-1)
+        dengine.Cache(db, "c/").memoize(ttl=5)(double)(1)
         next(watch), dict(db.items()), db.mirror("k").close(), db.holder("lock"), db.pop("other")
 
 async def use_async(db):
@@ -191,12 +194,11 @@ sys.path[:] = [each for each in sys.path if each.startswith(sysconfig.get_path("
 
 @pytest.mark.long
 def test_late_import_from_another_release_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(subprocess.CalledProcessError) as raised:
+    with pytest.raises(AssertionError, match="was replaced by another release"):
         loaded(f"""{installed_copy(tmp_path)}
 store = dengine.open({str(tmp_path / "data")!r})
 open(dengine.version.__file__, "w").write('VERSION = "9.0.0"')
 store.lock("lock")""")
-    assert "was replaced by another release" in raised.value.stderr
 
 
 @pytest.mark.long

@@ -192,6 +192,7 @@ def test_cli_says_what_is_missing():
         "import",
         "lease",
         "list",
+        "lock",
         "member",
         "put",
         "snapshot",
