@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 
 from dengine._core.calls.machines import build_command
-from dengine._machines.base import ENCODER
+from dengine._machines.method import ENCODER
 from dengine._machines.runner import Runner
 from dengine._machines.state import log
 from dengine._machines.verdicts import REQUEST

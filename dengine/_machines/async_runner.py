@@ -30,9 +30,10 @@ from dengine._core.calls.machines import (
 )
 from dengine._core.node.status import has_writes, report
 from dengine._machines.agreement import POLL_S, STUCK_S, Agreement
-from dengine._machines.base import Machine, Method
+from dengine._machines.base import Machine
 from dengine._machines.command_results import outcome_unknown, run_query
 from dengine._machines.divergence import DivergenceDetector, run_in_child
+from dengine._machines.method import Method
 from dengine._machines.runner import Runner
 from dengine._machines.state import decimal_settings, log
 from dengine._machines.verdicts import OUTCOMES

@@ -9,7 +9,8 @@ from contextlib import suppress
 from functools import cache
 from typing import Any, NamedTuple
 
-from dengine._machines.base import DECODER, ENCODER, Machine, Method, plain
+from dengine._machines.base import Machine
+from dengine._machines.method import DECODER, ENCODER, Method, plain
 from dengine._model.interrupts import pass_interrupt
 from dengine.errors import Error, OutcomeUnknownError, Refused, RequestError, ResultError
 

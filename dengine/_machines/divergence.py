@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from dengine._digest import blake2b
-from dengine._machines.base import DECODER
+from dengine._machines.method import DECODER
 from dengine._machines.runner import Runner
 from dengine._machines.state import SAMPLES, STATE, label, log
 from dengine._machines.versions import Announcement, is_same_program

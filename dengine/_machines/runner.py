@@ -31,7 +31,7 @@ from dengine._core.calls.machine_loop import (
     settled_number,
 )
 from dengine._core.calls.machines import build_command
-from dengine._machines.base import ENCODER, Machine
+from dengine._machines.base import Machine
 from dengine._machines.command_results import (
     Outcome,
     describe,
@@ -39,6 +39,7 @@ from dengine._machines.command_results import (
     message_of,
     without_arguments,
 )
+from dengine._machines.method import ENCODER
 from dengine._machines.state import (
     KEEP_OLD_CODE,
     MachineSet,

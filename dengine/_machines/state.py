@@ -21,8 +21,9 @@ from typing import Any, NamedTuple, TypeVar, cast
 from dengine._core.calls.machine_loop import CommandContext
 from dengine._digest import blake2b
 from dengine._machines import serialization
-from dengine._machines.base import DECODER, ENCODER, Machine, Method, attachment, methods
+from dengine._machines.base import Machine, attachment, methods
 from dengine._machines.command_results import MAX_ERROR_CHARS, Entry, ResultCache, Typed, describe
+from dengine._machines.method import DECODER, ENCODER, Method
 from dengine._machines.shapes import lacking
 from dengine._machines.verdicts import CONFIRM, OUTCOMES, PIECE, REQUEST, VOTE
 from dengine._machines.versions import (

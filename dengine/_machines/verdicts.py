@@ -23,7 +23,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from dengine._core.calls.machines import build_command
-from dengine._machines.base import DECODER, ENCODER
+from dengine._machines.method import DECODER, ENCODER
 from dengine._machines.versions import ANNOUNCE, Announcement
 
 # First command, last command, refused commands, failed commands. A refusal that was undone is

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from dengine._machines.base import ENCODER, Machine, Method
+from dengine._machines.base import Machine
+from dengine._machines.method import ENCODER, Method
 from dengine._machines.shapes import UNSET, lacking, without_classes
 from dengine._machines.sources import module_hash
 

@@ -41,14 +41,8 @@ from dengine._node.holder_mark import HolderMark
 from dengine._node.missing_files import MissingFiles
 from dengine._system import cgroups
 from dengine._system.backend import PORTABLE, needs_linux
-from dengine._system.dirlock import (
-    PID,
-    Lock,
-    make_dirs_durably,
-    printable,
-    sync_directory,
-    unusable,
-)
+from dengine._system.directories import make_dirs_durably, printable, sync_directory, unusable
+from dengine._system.dirlock import PID, Lock
 from dengine._system.files import FILE_MODE, Files
 from dengine._system.fork_hooks import register, registered
 from dengine._system.ownership import SUBDIRECTORIES, chown_tree, owner_of

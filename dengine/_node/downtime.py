@@ -18,7 +18,7 @@ from dengine._core.node import downtime
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.names import CLOCK_FILE
 from dengine._system.backend import PORTABLE, fsync
-from dengine._system.dirlock import printable
+from dengine._system.directories import printable
 
 if TYPE_CHECKING:
     from dengine._core.node.driver import Driver

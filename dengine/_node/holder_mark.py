@@ -21,7 +21,8 @@ from dengine._model.interrupts import ignoring
 from dengine._model.names import HOLDER_FILE
 from dengine._system.backend import PORTABLE
 from dengine._system.clock import monotonic
-from dengine._system.dirlock import RETRY_S, printable
+from dengine._system.directories import printable
+from dengine._system.dirlock import RETRY_S
 from dengine._system.files import Files
 from dengine._system.threads import start_thread
 from dengine.errors import LockedError

@@ -16,7 +16,7 @@ from dengine._core.node.status import restart_files
 from dengine._model.interrupts import ignoring
 from dengine._node.snapshot_request import SnapshotRequest
 from dengine._system.clock import monotonic
-from dengine._system.dirlock import printable
+from dengine._system.directories import printable
 from dengine._system.files import Files
 from dengine.errors import StorageError
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from dengine._model.interrupts import ignoring
 from dengine._model.names import SERVED_FILE
 from dengine._node.datadir import has_node, read_meta
-from dengine._system.dirlock import make_dirs_durably
+from dengine._system.directories import make_dirs_durably
 from dengine._system.files import Files
 
 

@@ -23,14 +23,8 @@ from dengine._model.remote_errors import unpack_error
 from dengine._shared.handshake import PROTOCOL, NotListening, Welcome, greet, layout, may_be_busy
 from dengine._shared.options import Options, check_agreement, options_of, required
 from dengine._system.clock import monotonic
-from dengine._system.dirlock import (
-    LockTimeout,
-    make_dirs_durably,
-    own_lock_error,
-    printable,
-    unshareable,
-    unusable,
-)
+from dengine._system.directories import make_dirs_durably, printable, unshareable, unusable
+from dengine._system.dirlock import LockTimeout, own_lock_error
 from dengine._system.exit_hooks import after_exit_handlers
 from dengine._system.fork_hooks import check_fork, register, registered
 from dengine._system.limits import inherited_limits

@@ -16,7 +16,8 @@ from dengine.errors import RequestError
 
 if TYPE_CHECKING:
     from dengine._core.shared.calls import EngineCalls, SharedCalls, StoreCalls
-    from dengine._machines.base import Machine, Method
+    from dengine._machines.base import Machine
+    from dengine._machines.method import Method
 else:
     SharedCalls = object
 
@@ -86,7 +87,7 @@ class SharedMachine(MachineProxy):
     def __init__(
         self, calls: StoreCalls | EngineCalls, name: str, kind: type[Machine] | None
     ) -> None:
-        from dengine._machines.base import methods_of
+        from dengine._machines.method import methods_of
 
         self._calls = calls
         self._attachment = cast(Attachment, calls._attachment)

@@ -19,11 +19,12 @@ from msgspec import msgpack
 from dengine._core.shared.link import Disconnected
 from dengine._core.shared.pool import start_stream
 from dengine._machines import sources
-from dengine._machines.base import Machine, methods_of
+from dengine._machines.base import Machine
+from dengine._machines.method import methods_of
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._shared.launch import reserve
 from dengine._shared.options import Options, log
-from dengine._system.dirlock import printable
+from dengine._system.directories import printable
 from dengine.errors import ConfigError, UnavailableError
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from dengine import _later as later
 from dengine._model.default_config import Section, default_table
 from dengine._model.interrupts import ignoring
 from dengine._model.names import HELPER_FILE
-from dengine._system.dirlock import printable
+from dengine._system.directories import printable
 from dengine._system.files import Files
 from dengine.errors import ConfigError
 

@@ -29,7 +29,7 @@ from dengine._node.downtime import Offsets, write_offsets
 from dengine._node.snapshot_request import SnapshotRequest, newest_snapshot
 from dengine._system import stdio
 from dengine._system.backend import fsync
-from dengine._system.dirlock import sync_directory
+from dengine._system.directories import sync_directory
 from dengine._system.files import Files
 from dengine._system.paths import user_path
 from dengine.cli.admin import open_response, refuse_password

@@ -7,7 +7,7 @@ import click
 from dengine._core.node.status import IDEMPOTENCY_RESULT_BYTES
 from dengine._node import ports
 from dengine._node.datadir import read_meta
-from dengine._system.dirlock import ancestors
+from dengine._system.directories import ancestors
 from dengine.cli.fsck.scan import lock_holder
 from dengine.cli.serve import node_id_option
 from dengine.config import Config, load, reference

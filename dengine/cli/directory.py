@@ -17,7 +17,7 @@ from contextlib import closing, contextmanager, suppress
 import click
 
 from dengine._node.datadir import Directory
-from dengine._system.dirlock import ancestors
+from dengine._system.directories import ancestors
 from dengine._system.files import Files
 from dengine._system.ownership import SUBDIRECTORIES, chown_tree, owner_of
 from dengine.cli.fsck.scan import lock_holder, scan_directory, total_bytes

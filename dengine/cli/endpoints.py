@@ -7,7 +7,8 @@ from dengine.client._auth import load_credentials
 from dengine.client._connection import Connection, Response
 from dengine.client._endpoint import Address, Endpoint
 from dengine.client._network import Network
-from dengine.client._retry import Reason, Search
+from dengine.client._retry import Search
+from dengine.client._retry_state import Reason
 from dengine.client._urls import split_endpoints
 
 IDENTIFY_S = 1.0  # a healthy node responds at once

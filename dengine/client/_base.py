@@ -27,7 +27,8 @@ from dengine.client._deadline import Deadlines, needs_deadline
 from dengine.client._endpoint import Endpoint
 from dengine.client._leader import LeaderSearch
 from dengine.client._network import Network
-from dengine.client._retry import Latency, RetryLoop, Steps, send
+from dengine.client._retry import RetryLoop, Steps, send
+from dengine.client._retry_state import Latency
 from dengine.client._urls import split_endpoints
 
 T = TypeVar("T")

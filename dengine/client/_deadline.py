@@ -21,17 +21,8 @@ from dengine.client._connection import Connection, Response, TransportError
 from dengine.client._endpoint import Address, Endpoint
 from dengine.client._network import Network
 from dengine.client._response import ErrorResponse
-from dengine.client._retry import (
-    DeadlinePassed,
-    Latency,
-    Reason,
-    RetryLoop,
-    Steps,
-    Target,
-    UploadTooSlow,
-    decode,
-    is_result,
-)
+from dengine.client._retry import DeadlinePassed, RetryLoop, Steps, UploadTooSlow, decode, is_result
+from dengine.client._retry_state import Latency, Reason, Target
 from dengine.errors import Error, RequestError, UnavailableError
 
 T = TypeVar("T")

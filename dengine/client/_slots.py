@@ -7,7 +7,7 @@ from collections import OrderedDict
 
 from dengine._system.clock import monotonic
 from dengine.client._async_wait import set_result
-from dengine.client._retry import MAX_TIMEOUT_S
+from dengine.client._retry_state import MAX_TIMEOUT_S
 from dengine.errors import OverloadedError
 
 

@@ -13,11 +13,11 @@ import msgspec
 from dengine._system.paths import store_path, user_path
 from dengine.config._messages import closest, explain
 from dengine.config._normalize import coerce, normalize_key
+from dengine.config._rules import RULES
 from dengine.config._schema import (
     FIELDS,
     FLUSH,
     KEYS,
-    RULES,
     SECTIONS,
     STRATEGY,
     TRUSTED,

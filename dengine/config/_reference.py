@@ -2,7 +2,8 @@
 
 import msgspec
 
-from dengine.config._schema import FIELDS, RULES, SECTIONS, Field, show
+from dengine.config._rules import RULES
+from dengine.config._schema import FIELDS, SECTIONS, Field, show
 
 INTRODUCTION = """\
 # Settings

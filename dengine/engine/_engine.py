@@ -45,7 +45,8 @@ from dengine._model.types import (
 )
 from dengine._node import ports
 from dengine._shared.attachment import attachment_for
-from dengine._system.dirlock import LockTimeout, printable
+from dengine._system.directories import printable
+from dengine._system.dirlock import LockTimeout
 from dengine._system.paths import user_path
 from dengine.config._load import checked
 from dengine.config._schema import STRATEGY

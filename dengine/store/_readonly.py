@@ -15,7 +15,8 @@ from dengine._model.names import SOCKET_FILE
 from dengine._node.datadir import read_meta, refuse_empty_member, setup_of
 from dengine._node.downtime import Downtime
 from dengine._node.holder_mark import watch_mark
-from dengine._system.dirlock import LockTimeout, printable, shared_lock
+from dengine._system.directories import printable
+from dengine._system.dirlock import LockTimeout, shared_lock
 from dengine._system.files import Files
 from dengine._system.ownership import SUBDIRECTORIES
 from dengine.errors import LockedError, StorageError, out_of_memory, read_only

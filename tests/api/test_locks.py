@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import re
 import random
+import re
 import signal
 import threading
 import time

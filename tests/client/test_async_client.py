@@ -23,7 +23,7 @@ def test_no_retry_is_sent_after_the_loop_was_blocked(
     peer: Peer, monkeypatch: pytest.MonkeyPatch, client_clock: ClientClock
 ) -> None:
     """A blocked loop could delay a retry until the nodes have forgotten its idempotency key."""
-    monkeypatch.setattr("dengine.client._retry.DEADLINE_WINDOW_S", 0.3)
+    monkeypatch.setattr("dengine.client._retry_state.DEADLINE_WINDOW_S", 0.3)
     released = threading.Event()
     peer.fail = lambda h: released.wait(20) and drop(h)
 
@@ -82,7 +82,7 @@ def test_many_calls_share_few_connections(peer: Peer, uv: bool) -> None:
 @pytest.mark.parametrize("uv", [False, True])
 def test_calls_share_one_dns_lookup(peer: Peer, uv: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each of them must be woken when it ends, although no timer would."""
-    monkeypatch.setattr("dengine.client._retry.HEDGE_DELAY_S", 1e3)
+    monkeypatch.setattr("dengine.client._retry_state.HEDGE_DELAY_S", 1e3)
     lookups = test_client.fake_dns(monkeypatch, "127.0.0.1")
 
     async def main() -> None:

@@ -24,7 +24,7 @@ from dengine.client._connection import RAFT, Connection, Response, TransportErro
 from dengine.client._deadline import Deadline
 from dengine.client._network import UNACKNOWLEDGED_MS
 from dengine.client._response import ERRORS, retry_after, row_of
-from dengine.client._retry import RETRY_WINDOW_S
+from dengine.client._retry_state import RETRY_WINDOW_S
 from tests.support.cluster import eventually, free_ports
 from tests.support.fake_node import Handler, drop, hang, serving
 from tests.support.interrupts import runs_handlers
@@ -153,7 +153,7 @@ def test_outcome_is_unknown_if_a_proxy_may_have_retried(kind, peer):
 
 @pytest.mark.usefixtures("client_clock")
 def test_write_is_not_retried_after_the_retry_window(kind, peer, monkeypatch):
-    monkeypatch.setattr("dengine.client._retry.DEADLINE_WINDOW_S", 0.0)
+    monkeypatch.setattr("dengine.client._retry_state.DEADLINE_WINDOW_S", 0.0)
     with serving() as other, kind([peer.url, other.url]) as client:
         peer.fail = drop
         with pytest.raises(errors.OutcomeUnknownError):
@@ -203,7 +203,7 @@ def test_interrupted_response_is_not_mistaken_for_the_next(kind, peer, monkeypat
 @pytest.mark.usefixtures("client_clock")
 def test_infinite_timeout(kind, peer, closed, monkeypatch):
     """It applies to the wait for a response. Unreachable nodes are not retried forever."""
-    monkeypatch.setattr("dengine.client._retry.UNLIMITED_RETRY_S", 0.2)
+    monkeypatch.setattr("dengine.client._retry_state.UNLIMITED_RETRY_S", 0.2)
     with kind([closed, peer.url], timeout=math.inf) as client:
         assert client.put("k", "v") == 1
     with kind(closed, timeout=math.inf) as client, pytest.raises(errors.NotProposedError):
@@ -304,7 +304,7 @@ def test_timeouts_and_hedging_in_real_time(kind, peer, silent):
 
 def test_late_response_is_still_used(kind, peer, silent, monkeypatch):
     """A hedged request to another node does not cancel the first attempt."""
-    monkeypatch.setattr("dengine.client._retry.HEDGE_DELAY_S", 0.01)
+    monkeypatch.setattr("dengine.client._retry_state.HEDGE_DELAY_S", 0.01)
     # wait for the hedged request
     peer.fail = lambda _: select.select([silent], [], [], 10) and False
     with kind([peer.url, url_of(silent)], timeout=60) as client:
@@ -318,7 +318,7 @@ def test_no_hedged_requests_to_a_cluster_that_is_usually_slow(
         assert attempts == 1
         client_clock.now = started + 0.05
 
-    monkeypatch.setattr("dengine.client._retry.HEDGE_DELAY_S", 0.0)
+    monkeypatch.setattr("dengine.client._retry_state.HEDGE_DELAY_S", 0.0)
     with serving() as other, kind([peer.url, other.url], timeout=60) as client:
         client._latency.seconds = 10.0
         started = client_clock.now
@@ -330,7 +330,7 @@ def test_no_hedged_requests_to_a_cluster_that_is_usually_slow(
 
 def test_write_without_a_leader_is_known_to_have_failed(kind, peer, monkeypatch, client_clock):
     """Nodes report this at their deadline. No attempt starts whose response would be too late."""
-    monkeypatch.setattr("dengine.client._retry.HEDGE_DELAY_S", 0.05)
+    monkeypatch.setattr("dengine.client._retry_state.HEDGE_DELAY_S", 0.05)
     started, both_asked = client_clock.now, threading.Barrier(2)
     client_clock.silent = lambda _: client_clock.now == started
 
@@ -389,7 +389,7 @@ def test_client_waits_for_a_node_to_start():
 @pytest.mark.parametrize("window", ["RETRY_WINDOW_S", "DEADLINE_WINDOW_S"])
 def test_no_retry_is_sent_after_the_retry_window(peer, monkeypatch, client_clock, window):
     """This holds however much of the timeout is left."""
-    monkeypatch.setattr(f"dengine.client._retry.{window}", 0.3)
+    monkeypatch.setattr(f"dengine.client._retry_state.{window}", 0.3)
     request = kv.put("k", "v", None) if window == "DEADLINE_WINDOW_S" else leases.revoke(1)
     times = []
     peer.fail = lambda h: times.append(client_clock.now) or drop(h)
@@ -537,7 +537,7 @@ def test_host_name_is_resolved_again_when_the_node_has_moved(kind, peer, monkeyp
 def test_host_name_is_resolved_again_when_its_address_is_silent(
     kind, peer, monkeypatch, client_clock
 ):
-    monkeypatch.setattr("dengine.client._retry.SILENCE_S", 0.05)
+    monkeypatch.setattr("dengine.client._retry_state.SILENCE_S", 0.05)
     fake_dns(monkeypatch, "127.0.0.2")
     with (
         serving(peer.server_port, "127.0.0.2") as old,
@@ -564,7 +564,7 @@ def test_silent_proxy_is_asked_again(kind, peer, client_clock):
 
 
 def test_silent_address_gets_at_most_three_attempts(kind, peer, monkeypatch, client_clock):
-    monkeypatch.setattr("dengine.client._retry.SILENCE_S", 0.01)
+    monkeypatch.setattr("dengine.client._retry_state.SILENCE_S", 0.01)
     peer.fail = hang
     client_clock.silent = lambda attempts: attempts == len(peer.requests)
     with kind(peer.url, timeout=1.5) as client, pytest.raises(errors.OutcomeUnknownError):

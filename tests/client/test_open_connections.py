@@ -106,7 +106,7 @@ def test_rejection_after_a_lost_first_attempt_is_still_unknown(peer, kind):
 
 
 def test_first_attempt_starts_the_retry_window(peer, kind, monkeypatch):
-    monkeypatch.setattr("dengine.client._retry.DEADLINE_WINDOW_S", 0.0)
+    monkeypatch.setattr("dengine.client._retry_state.DEADLINE_WINDOW_S", 0.0)
     with kind(peer.url, 60) as client:
         client.get("k")
         peer.fail = drop

@@ -14,7 +14,7 @@ import pytest
 from dengine import Client, errors
 from dengine._system.clock import monotonic
 from dengine.client._deadline import Deadline
-from dengine.client._retry import DEADLINE_WINDOW_S, RETRY_WINDOW_S
+from dengine.client._retry_state import DEADLINE_WINDOW_S, RETRY_WINDOW_S
 from tests.client.test_groups import FIRST_GROUPED, KEYS, Recording, busy_client
 from tests.shared.processes import paused
 from tests.support.cluster import Cluster, eventually, request

@@ -17,7 +17,7 @@ from dengine import AsyncClient, Client
 from dengine._server.http import idempotency
 from dengine.cli.deploy import proxies
 from dengine.cli.deploy.plan import Plan
-from dengine.client._retry import DEADLINE_WINDOW_S, RETRY_WINDOW_S
+from dengine.client._retry_state import DEADLINE_WINDOW_S, RETRY_WINDOW_S
 from dengine.config._schema import Http
 from tests.campaigns.chaos.ground import missing
 from tests.support.cluster import ROOT

@@ -14,7 +14,7 @@ import pydantic
 import pytest
 
 import dengine
-from dengine._machines.base import builtins, methods_of
+from dengine._machines.method import builtins, methods_of
 from dengine._machines.serialization import dumps, loads
 from tests.machines.programs import as_if_killed, declare
 

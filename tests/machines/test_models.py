@@ -11,7 +11,7 @@ from pydantic import BaseModel, Field, FutureDatetime, SecretStr
 
 import dengine
 from dengine import errors
-from dengine._machines.base import ENCODER, methods_of
+from dengine._machines.method import ENCODER, methods_of
 from dengine._machines.serialization import can_save
 from dengine._machines.shapes import UNSET
 from tests.support.cluster import Cluster

@@ -1,6 +1,6 @@
 """Which records of outcomes count, and when the votes of cluster version 3 do."""
 
-from dengine._machines.base import ENCODER
+from dengine._machines.method import ENCODER
 from dengine._machines.verdicts import OUTCOMES, VOTE, Verdicts
 
 

@@ -78,7 +78,7 @@ def test_removed_member_is_not_reported_as_unreachable(tmp_path: Path) -> None:
             await node.change_members("remove", node_of(removed).id)
             await until("it is disconnected", lambda: len(node.status()["connected"]) == 1)
             await removed.close()
-            await until("its connections have ended", lambda: len(node._peers) == 2)
+            await until("its connections have ended", lambda: len(node.connections._peers) == 2)
             assert not node.status()["unreached"]
 
     run(main())

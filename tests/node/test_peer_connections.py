@@ -19,19 +19,22 @@ def test_closing_a_replaced_connection_keeps_the_new_one(tmp_path: Path) -> None
             node = engines[0]._node
             assert node is not None
             key = 2, False
-            await until("it is connected", lambda: key in node._peers)
-            before = node._peers[key]
-            node._dialling.pop(key).cancel()
+            await until("it is connected", lambda: key in node.connections._peers)
+            before = node.connections._peers[key]
+            node.connections._dialling.pop(key).cancel()
             node._follow_members()
             after = await until(
                 "it has reconnected",
-                lambda: node._peers.get(key, before) is not before and node._peers[key],
+                lambda: (
+                    node.connections._peers.get(key, before) is not before
+                    and node.connections._peers[key]
+                ),
             )
             turns = engines[0].status()["counters"]["turns"]
             await until(
                 "100 more steps", lambda: engines[0].status()["counters"]["turns"] > turns + 100
             )
-            assert node._peers[key] is after
+            assert node.connections._peers[key] is after
 
     run(main())
 

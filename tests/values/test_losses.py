@@ -16,7 +16,7 @@ from typing_extensions import TypedDict
 
 import dengine
 from dengine import errors
-from dengine._machines.base import methods_of
+from dengine._machines.method import methods_of
 
 codecs = pytest.mark.parametrize("codec", ["json", "msgpack"])
 Money = Annotated[Decimal, PlainSerializer(lambda amount: f"{amount:.2f}", when_used="json")]

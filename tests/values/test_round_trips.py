@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 
 import dengine
 from dengine import errors
-from dengine._machines.base import methods_of
+from dengine._machines.method import methods_of
 from tests.values.strategies import (
     Color,
     Data,

@@ -13,7 +13,7 @@ from sqlalchemy.orm import load_only
 from sqlmodel import Field, Relationship, Session, SQLModel, create_engine, select
 
 import dengine
-from dengine._machines.base import methods_of
+from dengine._machines.method import methods_of
 
 
 class InvoiceBase(SQLModel):

@@ -40,7 +40,7 @@ from dengine._shared.launch import PID, REPORT, helper_user, is_reserved, standa
 from dengine._shared.options import Options
 from dengine._system import logs
 from dengine._system.backend import PORTABLE
-from dengine._system.dirlock import printable, unshareable
+from dengine._system.directories import printable, unshareable
 from dengine._system.files import Files
 from dengine._system.fork import close_other_descriptors
 from dengine._system.limits import inherited_limits

@@ -26,7 +26,7 @@ from dengine._node.transport import Listener, listen
 from dengine._server.shared.calls import Calls, Handle, ServerState
 from dengine._server.shared.memory import read_only_copy
 from dengine._shared.handshake import GREETING, MAGIC, PROTOCOL, WELCOME, layout, peer_user
-from dengine._system.dirlock import unshareable
+from dengine._system.directories import unshareable
 from dengine.version import VERSION
 
 if TYPE_CHECKING:

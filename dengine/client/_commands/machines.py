@@ -16,7 +16,8 @@ from dengine.client._connection import Response
 from dengine.errors import RequestError
 
 if TYPE_CHECKING:
-    from dengine._machines.base import Machine, Method
+    from dengine._machines.base import Machine
+    from dengine._machines.method import Method
 
 Send = Callable[[Request[object], float | None], object]
 
@@ -91,7 +92,7 @@ class RemoteMachine(MachineProxy):
         self._name = name
         self._methods: dict[str, Method] = {}
         if kind is not None:
-            from dengine._machines.base import methods_of
+            from dengine._machines.method import methods_of
 
             self._methods = methods_of(kind)
 
