@@ -42,12 +42,20 @@ class Error(Exception):
     """Base class of all dengine exceptions."""
 
     outcome = ""  # name of the row in dengine/_model/outcomes.py that produced it, if any
-    _is_generic = False  # the message says no more than that row
+    cause = ""  # tells apart errors of one class, like `cause` in an HTTP error; often empty
+    advice = ""  # the end of the message, if a caller may replace it with advice of its own
+    _is_generic = False  # the message says no more than its row
+
+    def _advise(self, advice: str) -> Self:
+        """Append `advice` to the message."""
+        self.args = (f"{self}; {advice}", *self.args[1:])
+        self.advice = advice
+        return self
 
     def again(self) -> Self:
         """Return a copy to raise. Re-raising one instance would accumulate traceback frames."""
         copy = type(self)(*self.args)
-        copy.outcome = self.outcome
+        copy.outcome, copy.cause, copy.advice = self.outcome, self.cause, self.advice
         copy._is_generic = self._is_generic
         copy.__cause__ = self.__cause__
         return copy
@@ -110,7 +118,7 @@ class AccessError(RequestError):
 class Refused(RequestError):
     """Raise this in a state machine command to reject it.
 
-    The caller of the command receives it. Raise it before changing any state, as nothing is undone.
+    The command is undone, and its caller receives the exception.
     """
 
 
@@ -208,6 +216,10 @@ class InvariantError(FatalError):
 
 
 # ---------------------------------------------------------------------------- shared messages
+def without_advice(error: Error) -> str:
+    return str(error).removesuffix(f"; {error.advice}")
+
+
 def out_of_memory() -> OutOfMemoryError:
     """Return the error for a node whose log or snapshot does not fit in memory."""
     return OutOfMemoryError(

@@ -522,6 +522,7 @@ def failure(name: str, stopped: Error | None = None, what: str = "") -> Error:
     else:
         error = row.error(row.message(what))
         error._is_generic = not what
+        error.advice = row.python_advice or row.advice
     error.outcome = name
     return error
 

@@ -327,9 +327,8 @@ class Directory:
         if result != errno.ECONNREFUSED and not is_roots:
             # A node that is being killed may lose its lock first, so the caller should retry.
             raise LockedError(
-                f"another process is listening on {self._name}/{SOCKET_FILE}; stop "
-                "it, or use another directory"
-            )
+                f"another process is listening on {self._name}/{SOCKET_FILE}"
+            )._advise("stop it, or use another directory")
         self.files.remove(SOCKET_FILE)
 
     def listen(self) -> None:

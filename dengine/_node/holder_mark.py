@@ -126,12 +126,12 @@ def read_mark(files: Files) -> bytes | None:
 def open_elsewhere(files: Files) -> LockedError:
     return LockedError(
         f"{printable(files.path)} is open in another sandbox or on another machine, which cannot "
-        "share it with this one; close it there first, or give each its own directory"
-    )
+        "share it with this one"
+    )._advise("close it there first, or give each its own directory")
 
 
 def taken_over(files: Files) -> LockedError:
     return LockedError(
         f"{printable(files.path)} was taken over by another sandbox or machine while this process "
-        f"was paused, or {HOLDER_FILE} is gone or unreadable; give each its own directory"
-    )
+        f"was paused, or {HOLDER_FILE} is gone or unreadable"
+    )._advise("give each its own directory")

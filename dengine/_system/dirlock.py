@@ -21,7 +21,7 @@ from dengine._system.directories import (
     printable,
 )
 from dengine._system.files import UNSUPPORTED, Files
-from dengine.errors import LockedError, StorageError
+from dengine.errors import LockedError, StorageError, without_advice
 
 log = later.Logger("dengine.lock")
 
@@ -77,9 +77,8 @@ class Lock:
         except BlockingIOError:
             self.release()
             raise LockedError(
-                f"{printable(self.path)} is open elsewhere, and its lock file was "
-                "deleted; close it there first"
-            ) from None
+                f"{printable(self.path)} is open elsewhere, and its lock file was deleted"
+            )._advise("close it there first") from None
         except OSError:  # some network file systems can only lock files
             pass
 
@@ -108,20 +107,21 @@ class Lock:
         pid = locker(self._file, written)
         if pid == os.getppid() or (pid is None and written == str(os.getppid())):
             return LockedError(
-                f"{name} is open in the parent of this process (pid {os.getppid()}); open it in "
-                "only one of them, or with shared=True in both (a server with auto-reload "
-                "runs the program twice)"
+                f"{name} is open in the parent of this process (pid {os.getppid()})"
+            )._advise(
+                "open it in only one of them, or with shared=True in both (a server with "
+                "auto-reload runs the program twice)"
             )
         if pid == 0 or (pid is None and written == str(own)):
             return LockedError(
-                f"{name} is open in another container or on another machine (pid {written} there); "
+                f"{name} is open in another container or on another machine (pid {written} there)"
+            )._advise(
                 "close it there first, give each its own directory, or, on one machine, open it "
                 "with shared=True in both"
             )
-        return LockedError(
-            f"{name} is open in another process (pid {pid or written}); close it "
-            "there first, or use another directory (processes that share data, such "
-            "as web server workers, must all open it with shared=True)"
+        return LockedError(f"{name} is open in another process (pid {pid or written})")._advise(
+            "close it there first, or use another directory (processes that share data, such as "
+            "web server workers, must all open it with shared=True)"
         )
 
 
@@ -136,8 +136,8 @@ def lock_after_readers(fd: int, path: str) -> None:
         time.sleep(RETRY_S / 10)
     raise LockedError(
         f"other processes have been loading {printable(path)} with readonly=True for "
-        f"{READERS_S:g} s; check whether one is paused"
-    )
+        f"{READERS_S:g} s"
+    )._advise("check whether one is paused")
 
 
 @contextlib.contextmanager
@@ -163,9 +163,8 @@ def share(fd: int, path: str, held: contextlib.ExitStack) -> bool:
         fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
         raise LockedError(
-            f"{printable(path)} is open for writing, and readonly=True needs a closed store; "
-            "close it first, or use dengine.connect in every process"
-        ) from None
+            f"{printable(path)} is open for writing, and readonly=True needs a closed store"
+        )._advise("close it first, or use dengine.connect in every process") from None
     except OSError as error:
         if error.errno not in (*UNSUPPORTED, errno.EBADF):
             raise
@@ -183,9 +182,10 @@ def own_lock_error(path: str) -> LockedError | None:
     for lock in list(_held):
         if lock.is_on(file):
             return LockedError(
-                f"{printable(path)} is open in this process (pid {os.getpid()}); close it there "
-                "first, use another directory, or open it with shared=True each time",
+                f"{printable(path)} is open in this process (pid {os.getpid()})",
                 here=not lock.releasing,
+            )._advise(
+                "close it there first, use another directory, or open it with shared=True each time"
             )
     return None
 
@@ -253,7 +253,7 @@ class LockTimeout:
         now = monotonic()
         if not self._until:
             self._until = now + self._seconds
-            log.info("%s; waiting up to %g s", str(error).rpartition("; ")[0], self._seconds)
+            log.info("%s; waiting up to %g s", without_advice(error), self._seconds)
         if now >= self._until:
             raise LockedError(f"{error} (gave up after {self._seconds:g} s)") from None
         return RETRY_S

@@ -30,6 +30,7 @@ MAX_TIMEOUT_S = 1e6  # a socket's timeout overflows at 24 days on Windows
 INCOMPLETE = (ConnectionError, TimeoutError, BadStatusLine, IncompleteRead)
 # Paths that users tend to copy along with the address, e.g. from a load balancer's health check.
 PATHS = ("/health", "/ready", "/primary", "/replica", "/metrics", "/admin/status")
+CHECK_FIRST = "the request may have succeeded, so check before retrying"
 USE_HEALTH_PORT = "use its health port (http.health_port in its configuration)"
 
 
@@ -136,9 +137,8 @@ def open_response(
         if method == "GET" or not is_incomplete:
             raise no_response(url, error) from None
         raise errors.OutcomeUnknownError(
-            f"the response from {url} was lost: {failure_reason(error)}; the request may have "
-            "succeeded, so check before retrying"
-        ) from None
+            f"the response from {url} was lost: {failure_reason(error)}"
+        )._advise(CHECK_FIRST) from None
 
 
 @contextmanager
@@ -155,16 +155,16 @@ def changing(group: str) -> Iterator[None]:
 def use_running_node(url: str) -> str:
     """Return the advice for a wrong address. It must not lead from TLS to plaintext."""
     scheme = "http" if url.lower().startswith("http://") else "https"
-    return f"; specify the health port of a running node as {scheme}://HOST:PORT"
+    return f"specify the health port of a running node as {scheme}://HOST:PORT"
 
 
 def no_response(url: str, error: Exception) -> errors.UnavailableError:
     if isinstance(error, (json.JSONDecodeError, KeyError)):
-        return errors.UnavailableError(
-            f"{url} responded, but is not a dengine node{use_running_node(url)}"
-        )
-    advice = "" if is_tls_error(getattr(error, "reason", error)) else use_running_node(url)
-    return errors.UnavailableError(f"no response from {url}: {failure_reason(error)}{advice}")
+        made = errors.UnavailableError(f"{url} responded, but is not a dengine node")
+    else:
+        made = errors.UnavailableError(f"no response from {url}: {failure_reason(error)}")
+    is_explained = is_tls_error(getattr(error, "reason", error))
+    return made if is_explained else made._advise(use_running_node(url))
 
 
 def is_from_raft_port(error: Exception) -> bool:
@@ -196,12 +196,10 @@ def error_from(url: str, error: urllib.error.HTTPError, *, changes: bool) -> err
     except (ValueError, KeyError, TypeError, AttributeError, HTTPException):
         message = f"{url} returned status {error.code}, but not in the format of a dengine node"
         if error.code < 500:
-            return errors.RequestError(message + use_running_node(url))
+            return errors.RequestError(message)._advise(use_running_node(url))
         if changes:  # a proxy may have forwarded the request
-            return errors.OutcomeUnknownError(
-                f"{message}; the request may have succeeded, so check before retrying"
-            )
-        return errors.UnavailableError(message + use_running_node(url))
+            return errors.OutcomeUnknownError(message)._advise(CHECK_FIRST)
+        return errors.UnavailableError(message)._advise(use_running_node(url))
     # Nodes send this code on both ports, so only the text of the advice tells them apart.
     if code == "not_found" and "/kv" in text:
         return errors.RequestError(f"{url} is the HTTP port of a node; {USE_HEALTH_PORT}")

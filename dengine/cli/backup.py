@@ -329,7 +329,7 @@ def take_snapshot(urls: list[str], timeout: float, allow_stale: bool) -> tuple[s
         except errors.Error as error:
             if url is urls[-1] and not stale:
                 raise
-            print_error(f"warning: skipping {url}: {str(error).partition(';')[0]}")
+            print_error(f"warning: skipping {url}: {errors.without_advice(error)}")
             continue
         if info["up_to_date"]:
             return url, info["snapshot"]

@@ -21,7 +21,6 @@ from dengine.cli.output import (
     make_private_if_file,
     print_error,
     standard_output,
-    without_advice,
 )
 from dengine.cli.progress import Bar
 from dengine.client import Client
@@ -73,7 +72,7 @@ def export(prefix: str, endpoint: str | Store, timeout: float, *, keys_only: boo
         with closing(chunks):
             has_keys = write(chunks)
     except errors.UnavailableError as error:
-        why = f"{without_advice(error)}; export again, to a file or one prefix at a time"
+        why = f"{errors.without_advice(error)}; export again, to a file or one prefix at a time"
         status = 3
     except OSError as error:
         why = f"cannot write the output: {error.strerror}"

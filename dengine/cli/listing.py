@@ -13,7 +13,7 @@ from dengine._model.types import Consistency
 from dengine.cli.arguments import TextCommand, bytes_of, ignored_prefix_option
 from dengine.cli.attach import Access
 from dengine.cli.kv import client_options, consistency_option, json_line, json_option, open_reader
-from dengine.cli.output import standard_output, without_advice
+from dengine.cli.output import standard_output
 from dengine.client._commands.ranges import bounds, entries
 
 if TYPE_CHECKING:
@@ -151,7 +151,7 @@ def truncated_error(
     error: errors.UnavailableError, last: bytes | None, reverse: bool
 ) -> errors.UnavailableError:
     """Replace the Client's advice, which is meant for Python code, with how to resume the list."""
-    what = without_advice(error)
+    what = errors.without_advice(error)
     if last is None:
         return errors.UnavailableError(f"{what}; nothing was printed, retry the command")
     advice = (

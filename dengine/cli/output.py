@@ -74,11 +74,6 @@ def print_error(text: str) -> None:
         click.echo(f"dengine: {text}", err=True)
 
 
-def without_advice(error: Exception) -> str:
-    """Return a client's message without its last part, which is advice for Python code."""
-    return str(error).rpartition("; ")[0]
-
-
 def status_of(error: OSError) -> int:
     """Report an OSError, unless it is a broken pipe, and return the exit status for it."""
     if error.filename is not None or error.errno not in FAILED:

@@ -50,6 +50,6 @@ def request_snapshot(health: str, timeout: float) -> dict[str, int]:
             return {name: int(info[name]) for name in FIELDS}
     except errors.OutcomeUnknownError as error:
         raise errors.UnavailableError(
-            f"{error.args[0].partition(';')[0]}; the node may still be writing its snapshot; "
+            f"{errors.without_advice(error)}; the node may still be writing its snapshot; "
             "retry, with a longer --timeout if it was slow"
         ) from None

@@ -48,7 +48,7 @@ def leader(urls: list[str], timeout: float) -> str:
             named = leader_id or named
             seen.append(f"{url}: {role}" + (f" of node {leader_id}" if leader_id else ""))
         except errors.Error as error:
-            seen.append(str(error).partition(";")[0])
+            seen.append(errors.without_advice(error))
     if named:
         raise errors.UnavailableError(
             f"this command needs the leader, node {named} ({', '.join(seen)}); run it on that "

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
-from dengine._model.outcomes import DEADLINE_PASSED, OUTCOMES
+from dengine._model.outcomes import DEADLINE_CAUSE, OUTCOMES
 from dengine.client._commands.batch import DEFAULTS, LIMITS, Limits
 from dengine.client._commands.kv import Request, reach
 from dengine.client._connection import Connection, Response, TransportError
@@ -189,7 +189,7 @@ class Deadlines:
             except UploadTooSlow:
                 self.assign(Deadline(), request)
             except UnavailableError as error:
-                if DEADLINE_PASSED in str(error):  # later writes must not fail as well
+                if error.cause == DEADLINE_CAUSE:  # later writes must not fail as well
                     self.current = Deadline()
                 raise
             started, now = now, self.network.now()

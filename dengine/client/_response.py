@@ -15,8 +15,6 @@ from typing import NamedTuple
 
 from dengine import errors
 from dengine._model.outcomes import (
-    DEADLINE_CAUSE,
-    DEADLINE_PASSED,
     OUTCOMES,
     Action,
     OutcomeSpec,
@@ -30,6 +28,7 @@ BY_STATUS = {row.http: row for row in reversed(ERRORS) if row.http < 500} | {
     429: OUTCOMES["TOO_BUSY"]
 }
 NOT_FROM_NODE = "NOT_FROM_NODE"  # Error.outcome for a proxy's response; see Request.explain
+TRANSACTION_LIMITS = "transaction_limits"  # Error.cause, if the message lists all of them
 HTTP_PORT = "nothing was changed; use its HTTP port (http.port in its configuration)"
 
 
@@ -42,6 +41,7 @@ class ErrorResponse(NamedTuple):
     # the frames in its traceback.
     error: Callable[[], errors.Error]
     code: str  # of the problem, or "" if it is not from a node
+    cause: str = ""
 
 
 def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
@@ -64,12 +64,11 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
     known = row_of(code, detail, cause)
     row = known or by_status(response.status)
     reason = "" if known is None else what_happened(known, detail)
-    if cause == DEADLINE_CAUSE:  # in this client's words, by which it finds the cause again
-        reason = DEADLINE_PASSED
     if known is OUTCOMES["NO_CHECK"]:
         detail = f"{url} is the health port of a node: {HTTP_PORT}"
     elif known is OUTCOMES["TOO_MUCH_AT_ONCE"] and not detail.startswith(sentence(row.what)):
         reason = detail  # another limit, such as that of a key, which the row does not describe
+        known = None
     elif known is not None and known.python_advice:  # replace the advice for HTTP users
         detail = known.message(reason)
     elif not problem and row.action is not Action.RETRY:
@@ -80,11 +79,12 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
 
     def error() -> errors.Error:
         made = error_of(row, detail, revision if isinstance(revision, int) else 0)
+        made.cause = TRANSACTION_LIMITS if known is OUTCOMES["TOO_MUCH_AT_ONCE"] else cause
         if not explanation and response.status < 500 and response.status not in (413, 414):
             made.outcome = NOT_FROM_NODE
         return made
 
-    return ErrorResponse(row, reason or detail, error, code)
+    return ErrorResponse(row, reason or detail, error, code, cause)
 
 
 def partial_write(detail: str, count: int, code: str) -> errors.Error:

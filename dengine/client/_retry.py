@@ -28,7 +28,7 @@ from typing import Generic, TypeVar
 
 from dengine import errors
 from dengine._model.interrupts import pass_interrupt
-from dengine._model.outcomes import DEADLINE_PASSED, OUTCOMES, Action
+from dengine._model.outcomes import DEADLINE_CAUSE, OUTCOMES, Action
 from dengine.client._cluster import ANY, SILENT_S
 from dengine.client._commands.kv import Request, reach
 from dengine.client._connection import (
@@ -528,9 +528,10 @@ class RetryLoop(Generic[T]):
             self.stranger = address
         self.failures.record_outcome(problem.spec, seconds)
         has_failed = not (self.failures.unknown or self.in_flight)
-        if problem.reason == DEADLINE_PASSED and self.request.may_renew and has_failed:
+        if problem.cause == DEADLINE_CAUSE and self.request.may_renew and has_failed:
             raise DeadlinePassed
-        self.record_failure(address, Reason(problem.reason, problem.code), retry_after(response))
+        why = Reason(problem.reason, problem.code, problem.cause)
+        self.record_failure(address, why, retry_after(response))
 
     def reject(self, error: Callable[[], errors.Error]) -> None:
         """Raise a node's rejection, or keep it for later if another attempt may still succeed."""

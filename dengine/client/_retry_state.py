@@ -167,6 +167,7 @@ class Reason(NamedTuple):
 
     text: str
     code: str = ""  # of the problem, if a node reported one
+    cause: str = ""  # likewise
 
 
 class Failures:
@@ -219,7 +220,8 @@ class Failures:
             reasons = "a request got no response, and it is too late to repeat it"
         reasons = reasons or f"timeout = {timeout} expired before the first attempt"
         effect = f"{outcome.data.value}: " if outcome.data.value else ""
-        error = error_of(outcome, f"{effect}{reasons}{self.note}; {advice}")
+        error = error_of(outcome, f"{effect}{reasons}{self.note}")._advise(advice)
+        error.cause = next((why.cause for why in self.reasons.values() if why.cause), "")
         if any(why.code == OUTCOMES["NO_MORE_KEYS"].code for why in self.reasons.values()):
             error.outcome = "NO_MORE_KEYS"
         return error

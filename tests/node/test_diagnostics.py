@@ -142,7 +142,7 @@ def test_failure_to_listen_later_is_logged_once(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A single-node cluster gains a second member, but its Raft port is in use."""
-    monkeypatch.setattr("dengine._node.node.LISTEN_RETRY_S", 0.01)
+    monkeypatch.setattr("dengine._node.connections.LISTEN_RETRY_S", 0.01)
     cluster = Cluster(tmp_path, n=1)
 
     async def main() -> None:
@@ -153,7 +153,7 @@ def test_failure_to_listen_later_is_logged_once(
                 await until("it is logged", lambda: "no other node can reach" in caplog.text)
                 for _ in range(20):
                     await engine.put("k", "v")
-            await until("it listens", lambda: node_of(engine)._servers)
+            await until("it listens", lambda: node_of(engine).connections._servers)
 
     run(main())
     assert caplog.text.count("no other node can reach this one: port") == 1

@@ -14,6 +14,7 @@ import pytest
 import dengine
 from dengine import Engine
 from dengine._system import dirlock
+from dengine._system.directories import unusable
 from dengine.errors import ConfigError, Error, LockedError, StorageError
 from tests.support.engines import Loop, run
 from tests.support.processes import child, finish
@@ -194,7 +195,7 @@ def test_path_that_is_not_a_directory(tmp_path: Path) -> None:
 )
 def test_unusable_directory_is_explained(number: int, why: str) -> None:
     with pytest.raises(StorageError, match=f"^/d cannot be used as a data directory: .*{why}"):
-        raise dirlock.unusable("/d", OSError(number, os.strerror(number), "/d/log"))
+        raise unusable("/d", OSError(number, os.strerror(number), "/d/log"))
 
 
 def test_lock_never_uses_a_standard_descriptor(tmp_path: Path) -> None:

@@ -556,9 +556,11 @@ cdef class SnapshotReader:
 
     cdef int corrupt(self, str what) except -1:
         # dengine.cli.fsck extracts `what` from between the first ": " and the next ";".
-        raise CorruptionError(
+        error = CorruptionError(
             f"{fsdecode(self.path)}, offset {self.at}: {what}; nothing was changed; check the "
             "disk, then use the previous snapshot or a backup")
+        error.cause = what
+        raise error
 
     cdef int raise_newer(self, str what) except -1:
         raise FormatError(

@@ -208,7 +208,7 @@ class Findings:
             except FormatError:
                 self.report(Severity.UNREADABLE, file, "has a newer format", UPGRADE)
             except CorruptionError as error:
-                self.damaged.append((file, str(error).partition(": ")[2].partition(";")[0]))
+                self.damaged.append((file, error.cause))
             except StorageError as error:
                 raise OSError(0, str(error), os.fsdecode(path)) from None
             else:

@@ -1,7 +1,7 @@
 """Predicts, by reading only, what startup recovery would do with a data directory.
 
 Determines which records are live, which are known to be synced, and how severe each problem is. It
-follows the recovery rules in docs/internals/decisions.md but shares no code with recovery, so the
+follows the recovery rules in _core/disk/recovery.pxd but shares no code with recovery, so the
 two can be tested against each other. Decoding is done by `_core/inspect`.
 """
 

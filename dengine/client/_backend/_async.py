@@ -14,7 +14,7 @@ from dengine._api._async import AsyncDatabase
 from dengine._api.backend import QueuePosition, RangePart, WatchedKeys, Writes
 from dengine._api.interfaces import AsyncRangeIterator, AsyncWatch, MachineProxy
 from dengine._model.arguments import RangeArguments, check_consistency, check_keys
-from dengine._model.outcomes import OUTCOMES, values_too_large
+from dengine._model.outcomes import values_too_large
 from dengine._model.types import Bytes, Consistency, Entry, Item, Page
 from dengine.client._base import BaseClient
 from dengine.client._commands import kv, leases, ranges, txn
@@ -22,6 +22,7 @@ from dengine.client._commands.kv import Request
 from dengine.client._commands.machines import RemoteMachine
 from dengine.client._commands.watch import WatchState
 from dengine.client._connection import ResponseStream
+from dengine.client._response import TRANSACTION_LIMITS
 
 if TYPE_CHECKING:
     from dengine._machines.base import Machine
@@ -130,7 +131,7 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
         try:
             return await self._request(txn.get_many(names, consistency), timeout)
         except errors.TooLargeError as error:
-            if str(error).startswith(OUTCOMES["TOO_MUCH_AT_ONCE"].what):  # it lists every limit
+            if error.cause == TRANSACTION_LIMITS:
                 raise values_too_large() from None
             raise
 

@@ -237,7 +237,7 @@ class Rows(Generic[T]):
 
     def fail(self, why: str, advice: str = "read it again") -> errors.UnavailableError:
         self.close()
-        return errors.UnavailableError(f"the range read was interrupted: {why}; {advice}")
+        return errors.UnavailableError(f"the range read was interrupted: {why}")._advise(advice)
 
     def __iter__(self) -> Iterator[T]:
         return self
