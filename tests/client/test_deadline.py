@@ -9,7 +9,7 @@ import time
 import pytest
 
 from dengine import AsyncClient, Client, errors
-from dengine._model.outcomes import DEADLINE_CAUSE, DEADLINE_PASSED, OUTCOMES
+from dengine._model.outcomes import DEADLINE_PASSED, OUTCOMES
 from dengine._server.http.idempotency import deadline_times
 from dengine.client._deadline import Deadline
 from dengine.client._retry import LARGE_BYTES

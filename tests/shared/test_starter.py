@@ -13,7 +13,7 @@ from dengine._shared.options import check_agreement, flattened, leave_out, optio
 from dengine.config import single
 from tests.shared.ledger import Ledger
 from tests.shared.processes import helpers
-from tests.support.cluster import ROOT, Cluster, eventually, request
+from tests.support.cluster import ROOT, Cluster, request
 from tests.support.processes import child, finish
 
 ERRORS = [
@@ -114,17 +114,15 @@ def test_serving_needs_no_imports_and_no_working_directory(tmp_path, monkeypatch
 
 
 @pytest.mark.long
-def test_plain_helper_loads_the_rest_by_itself(path, monkeypatch):
+def test_plain_helper_needs_no_imports_either(path, monkeypatch):
     monkeypatch.setenv("PYTHONVERBOSE", "1")
-    file, last = path / "node.log", "import 'encodings.idna'"
     with dengine.connect(path) as store, dengine.Client(f"unix:{path}/socket") as client:
-        eventually("the helper has loaded its HTTP API", lambda: last in file.read_text(), 20)
         for each in (store, client):
             with each.lock("lock"), each.watch("n", timeout=30) as watch:
                 each.add("n")
                 assert next(watch).changes[0].value == dict(each.items("n"))[b"n"]
         store.snapshot()
-    log = file.read_text().partition(last)[2]
+    log = (path / "node.log").read_text()  # opened once it has dropped its privileges
     assert "on the last close" in log
     assert "import '" not in log
 

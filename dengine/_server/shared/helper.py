@@ -2,7 +2,7 @@
 
 dengine/_shared/launch.py starts it. It detaches itself from its parent, logs to DIR/node.log, and
 exits when its last handle is closed, or soon after all its users have died. It may outlive
-its starter's working directory and installation, so it loads all its code within half a second.
+its starter's working directory and installation, so it loads all it needs before it serves.
 """
 
 from __future__ import annotations
@@ -23,7 +23,6 @@ from typing import TYPE_CHECKING, NoReturn
 
 import uvloop
 
-from dengine import _later as later
 from dengine._core.calls.engine import EngineBase
 from dengine._model.names import LOG_FILE
 from dengine._model.remote_errors import explainers, pack_error
@@ -31,7 +30,7 @@ from dengine._node import ports
 from dengine._node.datadir import raise_file_limit
 from dengine._node.join import cluster_to_join
 from dengine._node.node import Node
-from dengine._security.tokens import has_operator_token
+from dengine._server.application import application_server, create_admission
 from dengine._server.executor import Executor
 from dengine._server.gate import GC_THRESHOLDS
 from dengine._server.shared.memory import free_memory, share_memory
@@ -45,7 +44,7 @@ from dengine._system.files import Files
 from dengine._system.fork import close_other_descriptors
 from dengine._system.limits import inherited_limits
 from dengine.config._load import from_table
-from dengine.errors import ClosedError, ConfigError, Error, LockedError, StorageError
+from dengine.errors import ClosedError, Error, LockedError, StorageError
 
 if TYPE_CHECKING:
     from dengine._core.http.server import HttpServer
@@ -66,6 +65,7 @@ class Helper:
 
     node: Node
     runner: AsyncRunner | None = None
+    admission: Admission
 
     def __init__(self, files: Files, options: Options, starter: socket.socket) -> None:
         self.files = files
@@ -147,8 +147,7 @@ class Helper:
             await self.runner.replay_in_worker(self.engine)
             self.runner.start(self.engine)
             self.options.save_paths(self.files)
-        if config.access.required or has_operator_token(self.files):
-            _ = self.admission  # writes admin.token, which a client reads before it connects
+        self.admission = create_admission(self.engine, node, config)
         if self.options.health is not None:
             from dengine._server.health_port import HealthPort  # see `preload`
 
@@ -171,16 +170,8 @@ class Helper:
         log.info("serving %s in process %d", printable(self.files.path), os.getpid())
 
     @cached_property
-    def admission(self) -> Admission:
-        from dengine._server.application import create_admission  # see `load_the_rest`
-
-        return create_admission(self.engine, self.node, self.config)
-
-    @cached_property
     def http(self) -> HttpServer:
         """The HTTP API, which is set up when a client first uses it."""
-        from dengine._server.application import application_server
-
         return application_server(
             self.config,
             self.engine,
@@ -194,7 +185,6 @@ class Helper:
         assert self.server is not None
         if self.stop.is_set():
             return
-        load_the_rest()
         idle = 0 if self.server.handles else idle + 1
         if idle == IDLE_CHECKS:
             self.shut_down("without users")
@@ -262,7 +252,9 @@ def detach() -> tuple[Options, socket.socket]:
 
 
 def preload(options: Options) -> None:
-    """Load what its options need, before it becomes a user who perhaps cannot read that."""
+    """Load what would otherwise be loaded on first use, perhaps as a user who cannot read it."""
+    import_module("concurrent.futures.thread")
+    import_module("encodings.idna")
     if PORTABLE:
         import_module("tempfile")
     if options.settings["machines"]:
@@ -271,13 +263,6 @@ def preload(options: Options) -> None:
     if options.health is not None:
         import_module("dengine._server.health_port")
         import_module("dengine._server.http.page").read_all()
-
-
-def load_the_rest() -> None:
-    """Load the HTTP API, which a short script never needs. If that fails, so will its requests."""
-    with suppress(ImportError, ConfigError):
-        for name in ("dengine._server.application", "concurrent.futures.thread", "encodings.idna"):
-            later.load(name)
 
 
 def drop_root(files: Files, options: Options) -> None:
@@ -309,7 +294,6 @@ def owner_of_new_files(files: Files) -> int | None:
 
 def become(uid: int, gid: int) -> None:
     """Switch to a user and its groups. `gid` is for a user without an account."""
-    load_the_rest()
     try:
         account = pwd.getpwuid(uid)
     except KeyError:
