@@ -7,7 +7,7 @@ from dengine import _later as later
 from dengine._model.without_core import has_core
 
 # Only the `dengine` command uses these, or a program imports them by name.
-LEFT_OUT = ("__main__", "_pyinstaller", "cli", "contrib", "monitoring")
+LEFT_OUT = ("__main__", "cli", "contrib")
 STANDARD = ("concurrent.futures.thread", "encodings.idna", "encodings.utf_8_sig", "tempfile")
 
 

@@ -162,7 +162,7 @@ def main(check: bool) -> None:
     files = {path: formatted(path, code) for path, code in files.items()}
     files["dengine/_model/default_settings.py"] = default_settings()
     for name in ("nginx.conf", "haproxy.cfg"):  # a Windows checkout has no symbolic links
-        files[f"config/{name}"] = (ROOT / "dengine/cli/deploy" / name).read_text()
+        files[f"config/{name}"] = (ROOT / "dengine/deploy" / name).read_text()
     for path, code in files.items():
         if not check:
             (ROOT / path).write_text(code)

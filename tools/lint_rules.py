@@ -46,7 +46,7 @@ LAYERS = """
     engine store
     _connect _preload
     __init__
-    _pyinstaller cli contrib
+    cli contrib
     __main__
 """
 HEIGHT = {

@@ -20,7 +20,7 @@ NGHTTP2_LICENSE = "dengine/_core/http/nghttp2.LICENSE"
 INCLUDED = re.compile(
     r"""dengine/(py\.typed | (
     __init__ | __main__ | _connect | _digest | _later | _preload | errors | version
-    | (_api | _model | _values | cache | client | contrib)/.*
+    | (_api | _model | _values | cache | client)/.* | contrib/\w+
     | _machines/(__init__ | base | method | serialization | shapes | sources)
     | _security/(__init__ | tokens)
     | _system/(__init__ | backend | clock | fork_hooks | hosts | readiness | stdio | text | threads

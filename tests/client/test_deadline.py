@@ -9,7 +9,7 @@ import time
 import pytest
 
 from dengine import AsyncClient, Client, errors
-from dengine._model.outcomes import DEADLINE_PASSED, OUTCOMES
+from dengine._model.outcomes import DEADLINE_CAUSE, DEADLINE_PASSED, OUTCOMES
 from dengine._server.http.idempotency import deadline_times
 from dengine.client._deadline import Deadline
 from dengine.client._retry import LARGE_BYTES
@@ -23,7 +23,8 @@ TXN = b'{"then": [{"put": {"key": "late", "value": "v"}}]}'
 
 
 def too_late(handler, **headers):
-    handler.answer(503, json.dumps({"code": "not_proposed", "detail": DETAIL}).encode(), **headers)
+    problem = {"code": "not_proposed", "cause": DEADLINE_CAUSE, "detail": DETAIL}
+    handler.answer(503, json.dumps(problem).encode(), **headers)
     return True
 
 

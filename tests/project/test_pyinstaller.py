@@ -5,7 +5,7 @@ import runpy
 import sys
 from pathlib import Path
 
-from dengine._pyinstaller import hook_directories
+from dengine.contrib._pyinstaller import hook_directories
 from tests.project.test_imports import loaded
 from tests.support.cluster import ROOT
 

@@ -23,7 +23,7 @@ def render(file: str, /, **values: object) -> str:
 
     A line that ends in `#if name` is kept only if that value is true. Values are not expanded.
     """
-    text = (files("dengine.cli.deploy") / file).read_text()
+    text = (files("dengine") / "deploy" / file).read_text()
     text = re.sub(r"(?m)^(.*)  #if (\w+)\n", lambda m: f"{m[1]}\n" if values[m[2]] else "", text)
     return re.sub(r"<<(\w+)>>", lambda word: str(values[word[1]]), text)
 

@@ -92,7 +92,7 @@ def deploy(
 @contextmanager
 def proxy(name: str, cluster: Deployment, folder: Path) -> Iterator[None]:
     front = cluster.proxies[name]
-    text = (ROOT / "dengine/cli/deploy" / PROXY_FILES[name]).read_text()
+    text = (ROOT / "dengine/deploy" / PROXY_FILES[name]).read_text()
     text = SHIPPED_NODE.sub(cluster.address_of, text)
     config = folder / PROXY_FILES[name]
     (folder / "logs").mkdir(parents=True)

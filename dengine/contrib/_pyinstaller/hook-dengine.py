@@ -5,7 +5,7 @@ from pathlib import Path
 
 from dengine._later import MODULES
 
-PACKAGE = Path(__file__).parents[1]
+PACKAGE = Path(__file__).parents[2]
 
 hiddenimports = [
     *(
