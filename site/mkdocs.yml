@@ -25,11 +25,9 @@ nav:
           - python.md
           - processes.md
           - values.md
-          - speed.md
           - moving-data.md
           - ranges.md
           - transactions.md
-          - leases.md
           - watches.md
           - locks.md
           - machines.md
@@ -52,7 +50,6 @@ nav:
           - comparison.md
           - etcd.md
           - benchmarks.md
-          - platforms.md
   - Reference:
       - Python API: reference/python.md
       - Command line: reference/cli.md

@@ -1,4 +1,4 @@
-"""Selects the Linux backend or the portable one, which needs only POSIX; see docs/platforms.md.
+"""Selects the Linux backend or the portable one, which needs only POSIX; see docs/install.md.
 
 The portable backend is always used on other systems than Linux. DENGINE_PORTABLE=1 selects it on
 Linux, so that it can be tested there. The few calls that only macOS makes are in this file and in
