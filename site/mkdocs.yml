@@ -33,9 +33,9 @@ nav:
           - machines.md
           - frameworks.md
           - embedding.md
-          - backends.md
           - pytest.md
           - http.md
+          - Generated clients: examples/clients/index.md
       - Operations:
           - production.md
           - deploy.md

@@ -1,5 +1,5 @@
 // Pages, a transaction and fenced writes, with a client generated from /openapi.json.
-// "Generated clients" in docs/http.md has the commands to build and run it.
+// README.md in this directory has the commands to build and run it.
 import java.math.BigDecimal;
 import org.openapitools.client.ApiClient;
 import org.openapitools.client.ApiException;

@@ -1,5 +1,5 @@
 // Binary values, pages and a fenced transaction, with a client generated from /openapi.json.
-// "Generated clients" in docs/http.md has the commands to build and run it.
+// README.md in this directory has the commands to build and run it.
 import createClient from "openapi-fetch";
 import type { paths } from "./dengine.js";
 

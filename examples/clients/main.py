@@ -1,6 +1,6 @@
 """Pages, a transaction and fenced writes, with a client generated from /openapi.json.
 
-"Generated clients" in docs/http.md has the commands to build and run it. Most Python programs
+README.md in this directory has the commands to build and run it. Most Python programs
 should use `dengine.connect` instead, which also retries and fails over.
 """
 

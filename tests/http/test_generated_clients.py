@@ -1,4 +1,4 @@
-"""Generate clients with the commands of the HTTP guide, and run examples/clients through Nginx."""
+"""Generate clients with the commands of examples/clients/README.md, and run the examples."""
 
 import os
 import re
@@ -18,6 +18,7 @@ from tests.support.requirements import needs_program
 
 pytestmark = [pytest.mark.long, pytest.mark.network, needs_program("nginx")]
 
+GUIDE = ROOT / "examples" / "clients" / "README.md"
 OUTPUT = re.compile(
     r"""raw value: 00ff80
 JSON value: 00ff80
@@ -47,7 +48,7 @@ SETTINGS = {
     ],
 )
 def test_client_works_before_and_after_a_restore(tool: str, example: str, tmp_path: Path) -> None:
-    (commands,) = (b.code for b in blocks(ROOT / "docs" / "http.md") if b.code.startswith(tool))
+    (commands,) = (b.code for b in blocks(GUIDE) if b.code.startswith(tool))
     build, _, start = commands.rpartition("\n")
     project = tmp_path / "project"
     project.mkdir()
@@ -80,7 +81,7 @@ def test_client_works_before_and_after_a_restore(tool: str, example: str, tmp_pa
     ],
 )
 def test_client_pages_transacts_and_fences(tool, example, changes, tmp_path):
-    (commands,) = (b.code for b in blocks(ROOT / "docs" / "http.md") if b.code.startswith(tool))
+    (commands,) = (b.code for b in blocks(GUIDE) if b.code.startswith(tool))
     source = (ROOT / "examples" / "clients" / example).read_text()
     for old, new in changes.items():
         commands, source = commands.replace(old, new), source.replace(old, new)

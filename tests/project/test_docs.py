@@ -34,13 +34,19 @@ RUNNABLE = [
             "transactions",
             "tutorial",
             "watches",
-            "backends",
             "values",
         )
     ),
 ]
 DIRECTORY = re.compile(r'(connect(?:_async)?)\("\./\w+"')
-PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("*/README.md"), *DOCS.rglob("*.md")])
+PAGES = sorted(
+    [
+        *ROOT.glob("*.md"),
+        *ROOT.glob("*/README.md"),
+        *ROOT.glob("examples/*/README.md"),
+        *DOCS.rglob("*.md"),
+    ]
+)
 
 
 def opens_directory(block: Block) -> bool:

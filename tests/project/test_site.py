@@ -6,7 +6,14 @@ from collections import Counter
 from tests.support.cluster import ROOT
 
 # site/pages.py adds these.
-GENERATED = {"index.md", "changelog.md", "contributing.md", "policy.md", "examples/index.md"}
+GENERATED = {
+    "index.md",
+    "changelog.md",
+    "contributing.md",
+    "policy.md",
+    "examples/index.md",
+    "examples/clients/index.md",
+}
 
 
 def test_every_page_is_in_the_navigation_once() -> None:

@@ -3,8 +3,8 @@
 The code blocks of a page run in order, in a temporary directory with a copy of `config/`. A `text`
 block is the expected output of the block before it. Default ports are replaced with free ones.
 Nothing is built or installed: `make test` and `pip install .` are skipped, and `make start-cluster`
-runs only the last command of its recipe. tests/http/test_generated_clients.py runs the blocks that
-generate clients.
+runs only the last command of its recipe. Commands that generate clients, which the HTTP guides of
+earlier releases have, are skipped too.
 """
 
 import os

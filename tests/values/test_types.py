@@ -48,9 +48,10 @@ def test_the_examples_type_check(checker, tmp_path):
         command = [sys.executable, "-m", "pyright", "--outputjson", "--pythonpath", sys.executable]
     found = [
         block.code
-        for page in (README, DOCS / "values.md", DOCS / "backends.md")
+        for page in (README, DOCS / "values.md", DOCS / "frameworks.md")
         for block in blocks(page)
         if block.language == "python"
+        and (page.name != "frameworks.md" or "dengine.contrib" in block.code)  # the backends
     ]
     files = [tmp_path / f"example{i}.py" for i in range(len(found) + 1)]
     for file, code in zip(files, [*found, PROGRAM], strict=True):
