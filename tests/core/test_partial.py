@@ -1,6 +1,6 @@
 """Partial network partitions: which leave the cluster available, and which must not.
 
-See also docs/troubleshooting.md.
+See also "There is no leader" in docs/troubleshooting.md.
 """
 
 from __future__ import annotations
