@@ -1,4 +1,8 @@
-"""`connect`: one URL selects a directory or a cluster."""
+"""`connect`: one URL selects a directory or a cluster.
+
+The result of `connect_async` must have no `__await__`, even for a better error message. It would
+pass `inspect.isawaitable`, which breaks programs whose factories or callbacks return one.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """What the ranges of the blocking classes share.
 
 Those classes are mappings, so a program may read a range twice, as it would the view of a dict.
+
+A range must not be a Sequence: a polars DataFrame iterates over one twice, and would lose a row.
 """
 
 from __future__ import annotations

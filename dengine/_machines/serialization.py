@@ -2,6 +2,10 @@
 
 The format is pickle, which keeps types and shared references. Only plain data is written or read,
 so loading a snapshot cannot call arbitrary functions.
+
+A state's digest must equal the one that older nodes compute. So it covers leftover attributes and
+pydantic's set of given fields, and only a state with a cycle gets the one that numbers its objects.
+Such a save is loaded back and compared, because a half-built record can lose fields in silence.
 """
 
 from __future__ import annotations

@@ -1,6 +1,10 @@
 """The replicated state of a node's machines: saving it, loading it, and applying one command.
 
 `runner.py` builds on this to follow the log.
+
+A runner owns one decimal context, and installs it around commands, loads and saves. It is a copy of
+the opener's, but the default one in an unshared Engine with its own thread. A single rule would
+change stored state. Each saved state remembers its context, so that an undo replays commands alike.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 A node submits only versions that every member supports. It runs a logged command only with the
 source, and from the initial values, that the members had announced before that command.
+
+An optional argument is always logged, and so are the values of unset fields. Leaving them out would
+let a changed default rewrite history.
 """
 
 from __future__ import annotations

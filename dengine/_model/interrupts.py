@@ -2,6 +2,10 @@
 
 Ctrl-C and the time limits of task queues raise at any point of a call, and with any class. An
 `except` clause that could take one for an error of a socket or a validator calls `pass_interrupt`.
+
+Our own waits end with a return value, or with a watch's marked TimeoutError, and catch no other.
+Common paths must have no finalizer in Python, which would swallow the exception. A handler that
+deletes or rebinds its frame argument is not recognized.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Keeps a node connected to its peers: listens, dials, checks certificates and pings.
 
 Each pair of nodes has two connections. The second is for bulk data, such as snapshots.
+
+A peer's certificate must match its configured host. One CA may sign for both nodes and clients, and
+any client could otherwise pose as a node.
 """
 
 from __future__ import annotations

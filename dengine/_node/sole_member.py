@@ -3,6 +3,10 @@
 Such a node needs no votes, so clients of the same addresses would reach two leaders with different
 data. Its directory may be a restored backup, or a copy from before its cluster grew. Findings go
 into `meta`, because a supervisor restarts the node, perhaps while the other nodes are down.
+
+A node that has served records no peer with another cluster ID, and a running one does not ask
+again. Both clusters may have acknowledged writes, and only the operator knows which should stop: an
+old node that boots must not end the restored cluster.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ The listener detects whether a connection uses TLS, and paces and limits the han
 plaintext ports too, as the standard loop's server leaves a connection open if it is closed just
 after accepting it. uvloop's server takes a third of the work, but accepts only one connection in
 each iteration of the loop, so there the listener accepts the others.
+
+asyncio's own TLS server cannot reload certificates or limit handshakes, and it drops the TLS alert.
+Without that alert, a rejected client could not know that its write was never read.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The state behind one shared Store or Engine: how it reaches its node, forks and closes."""
+"""The state behind one shared Store or Engine: how it reaches its node, forks and closes.
+
+A handle keeps its latest connection open, even if the request on it was interrupted or timed out.
+The node drops the pins of a handle without connections, and a helper exits.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 Each has a connection of its own, into which the node writes ahead of the consumer. What it has
 written survives its process, and the stream then resumes on the node's successor.
+
+The successor's history begins at the latest snapshot, so a node sends every watch its position
+before it takes one.
 """
 
 from __future__ import annotations

@@ -7,6 +7,9 @@ An object that the child must reset, since it has descriptors, locks or threads,
 once and `check_fork` before each use. Its `_after_fork` then runs once in each child: from Python's
 hook, or else from the first check. One that only refuses to work in a child, such as a lease or a
 watch, needs no more than the comparison.
+
+Clients, log queues and tables of waiters are reset only by Python's hook. A later reset could come
+from another thread while they are in use.
 """
 
 import os

@@ -1,4 +1,8 @@
-"""Decoders that give a value its declared types and defaults, whichever library defines them."""
+"""Decoders that give a value its declared types and defaults, whichever library defines them.
+
+Table classes of SQLModel and pydantic dataclasses are repaired after decoding. Reading either with
+its own validators would reject or change values that are already stored.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,9 @@
 """Keeps the offsets of aware datetimes in msgpack, whose timestamps are in UTC.
 
 Such a datetime is written as text, which msgspec reads where a datetime is declared.
+
+An extension type would keep it elsewhere too, but older releases would take that for another value,
+and a log would replay differently.
 """
 
 from __future__ import annotations

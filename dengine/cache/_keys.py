@@ -7,6 +7,9 @@ function reads count too, and a class counts with its body.
 
 A hit cannot afford to look for changes inside captured values, so `begin` and `finish` do that
 around each run of the function.
+
+A function that changes what it has captured shares no results with other processes. A miss cannot
+tell a list of the function's own calls from a setting that another thread has changed.
 """
 
 from __future__ import annotations

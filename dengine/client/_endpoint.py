@@ -1,4 +1,8 @@
-"""Endpoints: whether they use TLS, the addresses of their hosts, and a pool for each address."""
+"""Endpoints: whether they use TLS, the addresses of their hosts, and a pool for each address.
+
+The client alone decides whether an address without a scheme means TLS. If the server's response had
+a say, anyone on the network could ask for the token in plaintext.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,10 @@ A group is only a brief first attempt. If it fails or is slow, each call sends i
 the usual retries. So every error and timeout belongs to one call.
 
 A call joins only a group that has not been sent, so it takes effect after it began.
+
+Each put has its own Idempotency-Key and the command of a single put, so either route recognizes a
+retry. A lost group counts as an attempt of each put, which keeps the group's deadline. Groups have
+a limit of their own, or the retries of one lost group would keep all later ones from forming.
 """
 
 from __future__ import annotations

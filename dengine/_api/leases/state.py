@@ -3,6 +3,9 @@
 The leases of one store, engine or client are renewed together, a third of their TTL after the last
 renewal was sent, even if that one is still in flight. threads.py does that in threads, and
 tasks.py in tasks.
+
+A holder's deadline counts from when it sent the request. The cluster starts counting later, so the
+holder always stops first, even after a lost response or a suspend.
 """
 
 from __future__ import annotations

@@ -7,6 +7,11 @@ only the first waiter watches at all, so a release wakes a single waiter. One co
 lease and the key, and says whether the key is the oldest.
 
 BaseLock has the protocol. Lock adds waiting for threads, and tasks.py for asyncio tasks.
+
+The contender chooses the lease's id, so that it can revoke the lease after a lost response. The
+request has an idempotency key, or a delayed attempt could take the lock again after its release. If
+no attempt was confirmed, the revocation could overtake them all. A client therefore first sends it
+with that same key: whichever of the two comes second is refused.
 """
 
 from __future__ import annotations

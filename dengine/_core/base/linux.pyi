@@ -10,5 +10,5 @@ def has_private_locks(fd: int) -> bool:
 def hold_until_exit(address: int) -> bool:
     """Hold a robust futex in these five words. Return whether the kernel will mark it at exit.
 
-    It replaces the thread's list of robust mutexes; docs/internals/decisions.md gives the reason.
+    It replaces the thread's list of robust mutexes; store/published.pxd gives the reason.
     """

@@ -16,7 +16,8 @@
 # alone decides. The portable backend has neither, and assumes a loss after every unclean shutdown.
 #
 # A copy of the file may be older than the node's last run, so a member of a cluster that finds one
-# starts as recovering too.
+# starts as recovering too. A copy is recognized by the inode number and birth time of the file. The
+# number alone is reused, and the device changes between boots.
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS, PAGE, Io

@@ -2,6 +2,14 @@
 #
 # A sync watermark ("mark" in names) records the log position that the last completed sync reached.
 # Each segment has two watermark pages, which are written alternately.
+#
+# A watermark is written with the next sync, so it is always true. After a segment's first sync, one
+# also goes into the previous segment, or losing the newest file would erase all evidence of it. A
+# watermark records whether other voters exist: the log of a cluster's founder begins with only
+# itself as a member, so damage could otherwise make it lead a cluster of one.
+#
+# The thread that sees a failed write or sync first records that in the kernel (hard_state.pxd),
+# which needs no disk. The flusher then saves it in `meta`, or failing that in a file in /dev/shm.
 from libc.stdint cimport int32_t, int64_t, uint32_t, uint64_t
 
 from dengine._core.base.histogram cimport Histogram

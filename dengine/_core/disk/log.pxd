@@ -4,6 +4,19 @@
 #
 # This module tracks which records are written and which are synced; segments.pxd tracks where they
 # are stored. Only the driver uses it, with the GIL held. Jobs for the flusher are self-contained.
+#
+# DiskFirst never writes through the mapping, because each fsync would write-protect the page again.
+# In MemFirst, a page that is not cached is written whole with pwrite, so that no page fault reads
+# the disk during a step. Every fsync checks the file's length, as a store past the end need not
+# fault.
+#
+# In MemFirst, the first unsynced write schedules a delayed fsync. The driver publishes its position
+# and then checks whether the job has started. The flusher marks the job as started and then reads
+# the position. Both need a full fence in between, or the last write of a burst could stay unsynced.
+#
+# A record can exceed the reserve, so `can_append` checks for space before every append, and keeps
+# the last 64 KiB for the no-ops of later terms. Overwriting can need space too, if a reflink copy
+# shares the blocks. That write and all jobs behind it are then retried every second.
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from dengine._core.base.fields cimport padded

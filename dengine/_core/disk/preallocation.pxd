@@ -13,6 +13,14 @@
 # log/<epoch, 16 hex digits>.seg.new is a file being created. log/reserve is a zero-filled file that
 # becomes the next segment when the disk is full. It takes deletes and the no-ops of later terms,
 # and grows with the segment size.
+#
+# Invariants:
+# - No record enters a file until all its blocks are allocated, so an append cannot run out of
+#   space.
+# - A file's name is durable before any sync of it counts. The kernel may report a failed sync of
+#   the directory to only one thread, so the workers sync it under a lock, and a failure is final
+#   for all.
+# - The reserve's rename is synced before a record is written, as recovery assumes that it is empty.
 from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Io, Job, Mapping

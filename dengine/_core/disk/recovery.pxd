@@ -3,6 +3,24 @@
 # `recover` only reads, and returns everything needed to open the log. The caller inspects the
 # result and may refuse to start. Only then do `repair` and `remove_stale` modify files; see
 # Log.activate.
+#
+# cli/fsck/verify.py implements the same rules separately:
+# - Every segment is synced. The one with the newest watermark and all later ones are dropped from
+#   the page cache, so that they are read from the disk. The chain follows the segments in epoch
+#   order.
+# - A segment's anchor must be in the chain, or the snapshot must cover the gap. Records beyond a
+#   newer segment's anchor are dead. A segment of another incarnation is rejected.
+# - A bad record after the watermark is a torn tail, and ends the log. One before it is corruption.
+# - The log is also corrupt if it ends before MetaSlot.known, or before the index of a damaged
+#   snapshot. `known` is saved once the log has passed a new snapshot, so that losing all segments
+#   shows.
+# - Damage within the range of the snapshot is harmless. The chain restarts at the record that
+#   follows the snapshot's last entry, or the log starts empty there.
+# - A damaged segment header is rebuilt from the first record, and a truncated file regains its
+#   length.
+# - A term in the log above the one in `meta` means that `meta` is stale and may have lost a vote.
+# - The newest segment is continued only if nothing but zeros follows its last record. Other bytes
+#   could be part of an old write that a later crash makes readable again.
 from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Position

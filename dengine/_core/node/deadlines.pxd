@@ -6,6 +6,11 @@
 # After a pause, the node's replicated time is old too. But peers close silent connections, so it
 # reaches a leader only through a new connection or term. It then holds these writes until it has
 # applied the term's no-op, and all that was committed when the leader first used that connection.
+#
+# A connection records the replicated time at each response, which gives its next write a deadline.
+# A node that lags records too early a time, which is safe. A new connection gets the time of 3 s
+# ago, since its handshake may predate a pause. Client sessions need no deadline, as they do not
+# expire by time.
 cimport cython
 from libc.stdint cimport uint64_t
 

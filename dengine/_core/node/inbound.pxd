@@ -1,5 +1,9 @@
 # Handles peer connection events and incoming frames. Frames are processed as they arrive and are
 # never retained. The responses go out in the step that they schedule.
+#
+# A peer is known if the incarnation in its HELLO is in one of this node's configurations. Only a
+# known peer's REMOVED counts, so an accepting node sends its HELLO first. A follower exchanges
+# writes, reads, renewals and snapshot pieces only with the incarnation whose append it accepted.
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport Link

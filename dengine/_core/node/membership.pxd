@@ -3,6 +3,14 @@
 #
 # A configuration takes effect when it is appended. If its entry is truncated, the previous one
 # takes effect again. See raft/members.pxd for the format and raft/quorum.pxd for quorums.
+#
+# A removed member stays connected until the removal is committed, since a leader that removes
+# itself still needs acknowledgements. It is then told by BYE or in a later handshake, as a learner
+# would not find out from the log. That message names the configuration, so that a lagging peer
+# cannot dismiss a node that was added again.
+#
+# A learner is bound only to a directory that is empty or knows the leader (KNOWN in NAMED). Any
+# other may belong to another cluster.
 from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS

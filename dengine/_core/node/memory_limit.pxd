@@ -10,6 +10,9 @@
 #
 # This runs within a step, so it neither releases the GIL nor runs Python code. What a shortage
 # means for a write is decided in node/requests.
+#
+# A snapshot may use half of the margin. Beyond that, a leader rejects new data and a follower stops
+# applying entries until the snapshot is written. Aborting it could let the log grow for ever.
 from libc.stdint cimport int64_t, uint64_t
 
 from dengine._core.base.interfaces cimport Io

@@ -4,6 +4,9 @@
 #
 # A lease renewal waits in the same way for the entry that records it. If this node knows of no
 # leases, the renewal only waits for a read index, to confirm that there is nothing to renew.
+#
+# A lease read checks the clock after it has copied the value. A process can be paused at any
+# instruction, so only that check proves that the node was still the leader when it read.
 from libc.stdint cimport uint8_t, uint64_t
 
 from cpython.ref cimport PyObject

@@ -3,6 +3,15 @@
 # It works with indexes, terms, sizes and configurations. It never sees entry data, reads a clock,
 # performs I/O or logs, and its randomness comes from a seed. The same class runs in production and
 # in the simulator.
+#
+# The leader lease relies on the minimum election timeout, so no rule may shorten it. A voter denies
+# votes for that long after it hears from a leader, and after a start, as it may have heard from one
+# just before it stopped. Only a FORCED campaign is exempt, since the leader has given up its lease
+# for it. A leader that is removing itself has no lease: a sole remaining voter can elect itself.
+#
+# A recovering node's log at startup proves nothing. `end_recovery` waits until it has stored all
+# that its leader had at their first contact in this term, the no-op of a later term than the one in
+# which it started, or its own no-op after winning an election.
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS, DiskSpace

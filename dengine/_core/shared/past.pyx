@@ -1,4 +1,8 @@
-"""Rebuilds the pins that attached processes took before a restart, or did not take at all."""
+"""Rebuilds the pins that attached processes took before a restart, or did not take at all.
+
+The first attempt of `transact` takes no pin if it can read the node's memory, so one is rebuilt on
+demand. Too much history would stall the node, and the attempt then counts as a conflict.
+"""
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport Item

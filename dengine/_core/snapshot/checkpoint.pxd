@@ -2,6 +2,10 @@
 #
 # For the file format see file.pxd, and for replaying the log see disk/recovery.pxd. The caller
 # provides the thread that runs the writer.
+#
+# A snapshot never starts before its term is saved in `meta`. The thresholds grow with the previous
+# snapshot, or a few small writes would rewrite a large store. Each node offsets them, or all nodes
+# would write their snapshots at the same moment.
 from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Io

@@ -8,6 +8,10 @@
 # and sockets are handled elsewhere.
 #
 # Data is received into snapshot/<index>.snap.part, which loses its suffix once it is verified.
+#
+# An installed snapshot is durable before the old log is removed, which waits for a watermark that
+# names a newer segment. A crash leaves either the old log or a snapshot that this log does not lead
+# to, and recovery can tell which.
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS, Io, Job, Work

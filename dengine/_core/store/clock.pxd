@@ -6,6 +6,9 @@
 #
 # Ticks are rare while the next deadline is far away, so `now_ms` may be a second old, or minutes on
 # a continuous clock. Whatever reports a time must use `estimate_ms`.
+#
+# The interval is a twentieth of the time that is left, from 100 ms to 1 s. It must not be longer,
+# because a leader whose lease lapses loses the time since its last tick.
 cimport cython
 from libc.stdint cimport int64_t, uint64_t
 

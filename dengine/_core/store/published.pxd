@@ -1,8 +1,34 @@
 # The page in which a node tells attached processes where its store is, and whether to read it.
 #
 # The store itself is in a memory file (heap.h). Only the node writes to either. shared/table
-# creates this page, and shared/direct reads both. For the rules, see docs/internals/decisions.md.
+# creates this page, and shared/direct reads both.
+#
 # A change to this page, or to the structs of the store, needs a new LAYOUT in _shared/handshake.py.
+#
+# Hazards, and the rules that meet them (see also shared/direct.pxd):
+# - A batch is half applied, or a snapshot half installed. The node holds the sequence lock from its
+#   first change until the end of the step, and for good after a failure.
+# - Memory is freed during a read. The file is sealed, so a freed page reads as zeros.
+# - The node drops a pin during a scan. It clears the pin's serial number before it frees the tree,
+#   and a page counts only if the number is still there after the copy.
+# - The node is dead, and its successor accepts writes. A read ends by checking a robust futex that
+#   the node holds, which the kernel marks before it releases the directory's lock. Only that mark
+#   proves death, so the futex is never unlocked. The first reader to see it frees the memory.
+# - The kernel does not find the futex. The node registers it itself, with the list's head in this
+#   page. A pthread mutex would keep the head in private memory, which an OOM killer may discard
+#   before the process exits. glibc also hides that an emulator lacks the system call.
+# - Another node accepts writes, or the log is being replayed. Unless it is a single node that has
+#   applied its log, the node allows only eventual reads.
+# - A paused node does not expire a key. The reader compares the key's lease with its own clock,
+#   less one tick. Processes in different time namespaces use the socket.
+# - The node forks. The child gets zeros in place of the file and this page, and frees nothing
+#   there.
+# - A reader is another user. It gets a read-only descriptor, since the node trusts its pointers.
+# - A resource limit would kill the process or take its address space. The node then keeps private
+#   memory, or the reader maps nothing.
+# - A task polls a key. One read in about 1,000 uses the socket under asyncio, and yields under
+#   gevent.
+# - Layouts differ. Such a reader takes only `applied` and `revision` from this page.
 from libc.stdint cimport uint64_t
 
 cdef extern from "native.h" nogil:

@@ -1,5 +1,8 @@
 # This process's writes in flight. They carry its session (sessions.pxd) and are resolved when this
 # node applies them. A single-node cluster uses session 0 without registering it.
+#
+# Once a write has been resent, a rejection does not prove that it failed, because an earlier leader
+# may have appended it. It is `not_proposed` only if every leader that received it rejected it.
 cimport cython
 from libc.stdint cimport uint64_t
 

@@ -5,6 +5,10 @@ the bound, it frees what it has built, waits for its turn and starts again. Stre
 they use the other half too, and pause before their next message while the bound is reached. Either
 limit can be exceeded by one response, so every response is served eventually. Small responses never
 wait; the limits on connections and calls bound them.
+
+A transaction reserves an estimate before it is proposed, since its maximum would allow only four at
+a time. If its results are larger while the bound is reached, it is applied and loses them, like a
+retry. Temporary copies during encoding are not counted.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 /locks waits for a lock on the caller's behalf. /waiter has the steps for a client that waits by
 itself, with a watch.
+
+The node keeps no state: the caller's place is its key, so its next request may go to any node. An
+ended lease gets 404, because callers repeat the request as long as they get 409.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""GET /watch: changes to a key or range, as server-sent events."""
+"""GET /watch: changes to a key or range, as server-sent events.
+
+An idle stream sends its position every 3 s, which keeps proxies from closing it, and whenever other
+keys have filled a quarter of the history, so that it can resume on any node.
+"""
 
 from __future__ import annotations
 

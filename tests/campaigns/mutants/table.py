@@ -8,8 +8,8 @@ from dataclasses import dataclass
 @dataclass(frozen=True)
 class Mutant:
     name: str
-    # A heading in docs/internals/decisions.md, optionally followed by a section of the Raft paper
-    # (R) or of Ongaro's dissertation (D).
+    # The subject of the rule, optionally followed by a section of the Raft paper (R) or of
+    # Ongaro's dissertation (D).
     rule: str
     tests: tuple[str, ...] = ()  # tests that kill it, if the simulator does not
     why: str = ""  # the explanation, if it is expected to survive
