@@ -64,6 +64,7 @@ nav:
   - Internals:
       - contributing.md
       - internals/architecture.md
+      - internals/extending.md
       - internals/formats.md
       - internals/decisions.md
       - internals/testing.md

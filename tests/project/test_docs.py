@@ -117,7 +117,7 @@ def test_links_and_anchors_exist(page: Path) -> None:
             assert anchor in slugs, link
 
 
-@pytest.mark.parametrize("name", ["architecture", "decisions", "formats"])
+@pytest.mark.parametrize("name", ["architecture", "extending", "decisions", "formats"])
 @pytest.mark.long
 def test_names_in_the_internals_exist_in_the_code(name: str) -> None:
     """Catch files and functions that were renamed without updating the page."""
