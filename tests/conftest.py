@@ -32,6 +32,8 @@ from tests.support.compiled import SkipUnbuilt
 from tests.support.fake_node import Peer, serving
 from tests.support.sample import outside_the_sample
 
+pytest.register_assert_rewrite("tests.released.checks", "tests.support.limited_tokens")
+
 COMPILED = importlib.util.find_spec("tests.campaigns.sim.live") is not None
 LEAK_CHECKED = (
     "tests/core/",

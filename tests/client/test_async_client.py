@@ -12,7 +12,7 @@ import time
 import pytest
 
 from dengine import AsyncClient, errors
-from tests.client import test_client
+from tests.client.dns import fake_dns
 from tests.support.client_clock import ClientClock
 from tests.support.engines import run, until
 from tests.support.fake_node import Handler, Peer, drop
@@ -83,7 +83,7 @@ def test_many_calls_share_few_connections(peer: Peer, uv: bool) -> None:
 def test_calls_share_one_dns_lookup(peer: Peer, uv: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each of them must be woken when it ends, although no timer would."""
     monkeypatch.setattr("dengine.client._retry_state.HEDGE_DELAY_S", 1e3)
-    lookups = test_client.fake_dns(monkeypatch, "127.0.0.1")
+    lookups = fake_dns(monkeypatch, "127.0.0.1")
 
     async def main() -> None:
         async with AsyncClient(f"node.example:{peer.server_port}", timeout=1e4) as client:

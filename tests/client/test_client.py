@@ -25,6 +25,7 @@ from dengine.client._deadline import Deadline
 from dengine.client._network import UNACKNOWLEDGED_MS
 from dengine.client._response import ERRORS, retry_after, row_of
 from dengine.client._retry_state import RETRY_WINDOW_S
+from tests.client.dns import fake_dns
 from tests.support.cluster import eventually, free_ports
 from tests.support.fake_node import Handler, drop, hang, serving
 from tests.support.interrupts import runs_handlers
@@ -497,22 +498,6 @@ def test_response_framings(silent, answer):
     with ThreadPoolExecutor(1) as thread, Client(url_of(silent), timeout=60) as client:
         thread.submit(respond)
         assert client.entry("k") == (b"a bc", 7, 9)
-
-
-# --------------------------------------------------------------------------------------------- DNS
-def fake_dns(monkeypatch: pytest.MonkeyPatch, *found: str) -> list[str]:
-    """Make `node.example` resolve to these addresses. Return a list that records the lookups."""
-    lookups: list[str] = []
-    lookup = socket.getaddrinfo
-
-    def answer(host: bytes, port: int, **more: int) -> list[object]:
-        if host != b"node.example" or more.get("flags"):
-            return lookup(host, port, **more)
-        lookups.append("node.example")
-        return [entry for address in found for entry in lookup(address, port, **more)]
-
-    monkeypatch.setattr(socket, "getaddrinfo", answer)
-    return lookups
 
 
 def test_host_name_with_several_addresses(kind, peer, monkeypatch):

@@ -4,47 +4,18 @@ import asyncio
 import itertools
 import random
 import time
-from contextlib import asynccontextmanager
 
 import pytest
 
-from dengine import AsyncClient, errors
+from dengine import errors
 from dengine.client import _groups
 from tests.campaigns.histories.history import Operation
+from tests.client.groups import FIRST_GROUPED, KEYS, Recording, busy_client
 from tests.shared.processes import paused
 from tests.support.cluster import Cluster, request
 from tests.support.engines import run, until
 
 SETTINGS = {"raft.read_consistency.default_policy": "LinearizableRead", "limits.key_bytes": 300}
-KEYS = [b"app/%d\xff" % i for i in range(40)]
-FIRST_GROUPED = _groups.MIN_CALLS - 1  # of concurrent gets; the earlier ones find the client idle
-
-
-class Recording(AsyncClient):
-    __module__ = "dengine.client"  # like dengine's own subclasses, it overrides private methods
-
-    def __init__(self, *args, **options):
-        super().__init__(*args, timeout=20, **options)
-        self.paths = []
-
-    def _steps(self, request, timeout, results):
-        self.paths.append(request.path)
-        return super()._steps(request, timeout, results)
-
-    def _attempt(self, request):
-        self.paths.append(request.path)
-        return super()._attempt(request)
-
-    def groups(self):
-        """Return how many groups were sent since the last call."""
-        paths, self.paths = self.paths, []
-        return sum(path.startswith(("/txn", "/puts")) for path in paths)
-
-    def start(self, keys=KEYS, **options):
-        return [asyncio.create_task(self.get(key, **options)) for key in keys]
-
-    def read(self, keys=KEYS, **options):
-        return asyncio.gather(*self.start(keys, **options), return_exceptions=True)
 
 
 @pytest.fixture(autouse=True)
@@ -59,17 +30,6 @@ def _regardless_of_speed(monkeypatch):
 def node(tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("groups"), 1, settings=SETTINGS) as cluster:
         yield cluster.nodes[cluster.wait_leader()]
-
-
-@asynccontextmanager
-async def busy_client(*ports, **options):
-    """Yield a client that has read enough to know the node's settings and the values' sizes."""
-    async with Recording([f"127.0.0.1:{port}" for port in ports], **options) as client:
-        await client.update({key: key for key in KEYS})
-        for _ in range(2):
-            assert await client.read() == KEYS
-        client.groups()
-        yield client
 
 
 @pytest.mark.parametrize("uv", [False, True])

@@ -15,7 +15,7 @@ from dengine import Client, errors
 from dengine._system.clock import monotonic
 from dengine.client._deadline import Deadline
 from dengine.client._retry_state import DEADLINE_WINDOW_S, RETRY_WINDOW_S
-from tests.client.test_groups import FIRST_GROUPED, KEYS, Recording, busy_client
+from tests.client.groups import FIRST_GROUPED, KEYS, Recording, busy_client
 from tests.shared.processes import paused
 from tests.support.cluster import Cluster, eventually, request
 from tests.support.engines import run, until

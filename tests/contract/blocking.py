@@ -105,3 +105,7 @@ class Blocking:
 
     def __delitem__(self, key):
         del self._inner[key]
+
+
+def wrapped(db, value):
+    return Blocking(value, db._loop) if isinstance(db, Blocking) else value

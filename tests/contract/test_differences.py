@@ -12,7 +12,7 @@ from dengine import errors
 from tests.contract import program
 from tests.contract.blocking import Blocking, run, unwrapped
 from tests.contract.conftest import VARIANTS, opened
-from tests.contract.test_signatures import SIGNATURES
+from tests.contract.signatures import SIGNATURES
 from tests.support.cluster import eventually
 
 

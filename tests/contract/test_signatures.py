@@ -9,43 +9,10 @@ import dengine
 from dengine import AsyncClient, AsyncDatabase, Client, Database, Engine, Store
 from dengine.engine._shared import SharedEngine
 from dengine.store._shared import SharedStore
+from tests.contract.signatures import SIGNATURES
 
 BLOCKING, ASYNC = [Store, SharedStore, Client], [Engine, SharedEngine, AsyncClient]
 EXPORTED = [each for name in dengine.__all__ if inspect.isclass(each := getattr(dengine, name))]
-RANGE = "prefix start *end *limit *reverse *consistency *timeout"
-# A * marks a keyword-only argument.
-SIGNATURES = {
-    "get": "key default *consistency *timeout",
-    "entry": "key *consistency *timeout",
-    "item": "key *consistency *timeout",
-    "put": "key value *if_revision *ttl *lease *fence *timeout",
-    "delete": "key *if_revision *fence *timeout",
-    "items": RANGE,
-    "keys": RANGE,
-    "values": RANGE,
-    "count": RANGE,
-    "scan": RANGE,
-    "batch": "*if_revisions *fence *timeout",
-    "close": "",
-    "add": "key n *ttl *fence *timeout",
-    "delete_range": "prefix start end limit *fence *timeout",
-    "txn": "compare then otherwise *fence *timeout",
-    "transact": "function *fence *timeout",
-    "lease": "ttl *timeout",
-    "machine": "name kind",
-    "get_many": "keys *consistency *timeout",
-    "touch": "key ttl *fence *timeout",
-    "typed": "prefix kind *codec",
-    "once": "name function kind *codec *ttl",
-    "lock": "name ttl timeout *label",
-    "holder": "name *timeout",
-    "lead": "name main *ttl *label",
-    "watch": "key *prefix *start *end *since *previous *timeout",
-    "mirror": "prefix *on_change *consistency",
-    "pop": "key default",
-    "setdefault": "key default",
-    "update": "other more",
-}
 BLOCKING_ONLY = {"clear", "popitem"}
 
 

@@ -3,8 +3,7 @@
 import pytest
 
 from dengine import errors
-from tests.contract.blocking import unwrapped
-from tests.contract.test_values import wrapped
+from tests.contract.blocking import unwrapped, wrapped
 
 
 @pytest.fixture(params=["bytes", "typed"])

@@ -3,7 +3,7 @@
 import pytest
 
 from dengine import errors
-from tests.contract.test_values import wrapped
+from tests.contract.blocking import wrapped
 
 
 def test_modify_is_refused_after_its_lock_was_lost(db):

@@ -11,7 +11,7 @@ import pytest
 
 import dengine
 from dengine import errors
-from tests.contract.blocking import Blocking, run, unwrapped
+from tests.contract.blocking import Blocking, run, unwrapped, wrapped
 from tests.support.cluster import eventually
 
 
@@ -20,10 +20,6 @@ class User:
     name: str
     born: date = date(1815, 12, 10)
     tags: list[str] = field(default_factory=list)
-
-
-def wrapped(db, value):
-    return Blocking(value, db._loop) if isinstance(db, Blocking) else value
 
 
 def test_get_many(db):

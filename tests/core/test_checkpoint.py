@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-import random
 import struct
 from contextlib import closing
 
@@ -16,10 +15,17 @@ from dengine.errors import CorruptionError
 from tests.campaigns.sim import views
 from tests.campaigns.sim.nodes import PATH
 from tests.core.clusters import write
+from tests.core.transfers import (
+    MS,
+    SECOND,
+    SNAPSHOTS,
+    converge,
+    follower,
+    miss_large_values,
+    received,
+)
 
-MS, SECOND = 1000, 1_000_000
 STRATEGIES = pytest.mark.parametrize("strategy", [0, 1], ids=["DiskFirst", "MemFirst"])
-SNAPSHOTS = f"{PATH}/snapshot"
 VOTE, OFFER = 2, 13
 ROOTS_AT = 49 * 8  # in the table of store/published.pxd; they begin with the revision
 
@@ -40,29 +46,6 @@ def make(make):
         )
 
     return build
-
-
-def converge(c):
-    assert c.run_until(c.settled, 15 * SECOND), c.states()
-    states = [c.items(i) for i in range(len(c.nodes))]
-    assert all(s == states[0] for s in states)
-    return states[0]
-
-
-def follower(c):
-    return next(i for i in range(len(c.nodes)) if i != c.leader())
-
-
-def miss_large_values(c, count):
-    """Kill a follower, and write a snapshot with values of 600 kB. Return it and the leader."""
-    node, leader = follower(c), c.leader()
-    c.kill(node)
-    for i in range(count):
-        put = c.put(leader, b"large%d" % i, random.Random(i).randbytes(600_000))
-        assert c.run_until(lambda put=put: put.status == 0, 10 * SECOND)
-    write(c, 60, node=leader)
-    c.run_for(SECOND)
-    return node, leader
 
 
 def lagging_follower(c):
@@ -401,10 +384,6 @@ def test_stale_snapshot_offer_does_not_roll_back_a_node(make):
     write(c, 20, node=leader)
     converge(c)
     assert c.nodes[node].driver.core.transfer.installed == 1
-
-
-def received(c, i):
-    return c.nodes[i].driver.core.transfer.received
 
 
 def test_partial_files_of_other_snapshots_are_deleted(make):

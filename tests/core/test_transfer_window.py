@@ -6,7 +6,7 @@ import struct
 import pytest
 
 from tests.campaigns.sim import views
-from tests.core.test_checkpoint import MS, SECOND, SNAPSHOTS, converge, miss_large_values, received
+from tests.core.transfers import MS, SECOND, SNAPSHOTS, converge, miss_large_values, received
 
 FETCH, PIECE = 14, 15
 PIECE_BYTES = 256 << 10

@@ -33,7 +33,7 @@ from dengine._security.ca import CertSpec, is_usable, write_certificates
 from dengine.cli.deploy import plan
 from dengine.cli.deploy.proxies import PROXY_FILES
 from dengine.config import load
-from tests.security.test_certificates import new_ca, pem
+from tests.support.certificates import new_ca, pem
 from tests.support.cluster import CONTEXTS, ROOT, eventually, free_ports, request
 from tests.support.deployments import (
     WAIT_S,

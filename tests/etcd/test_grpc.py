@@ -10,15 +10,15 @@ from collections.abc import Iterator
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
-from typing import Any
 
 import pytest
 from aetcd.rpc import kv_pb2, rpc_pb2
 
 from dengine._server.etcd.messages import FIELD_NUMBERS, MESSAGES
 from tests.etcd.clients.gateways import Gateways
-from tests.etcd.grpc_client import WATCH_HEALTH, Call, Channel, framed, needs_grpc
+from tests.etcd.grpc_client import WATCH_HEALTH, Channel, framed, needs_grpc
 from tests.etcd.harness import WITHIN_S, b64, call
+from tests.etcd.streams import watch
 from tests.support.cluster import ROOT, eventually, request
 
 pytestmark = [pytest.mark.long, needs_grpc]
@@ -34,13 +34,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Gateways]:
 def channel(cluster: Gateways) -> Iterator[Channel]:
     with Channel(cluster.ports[1]) as opened:
         yield opened
-
-
-def watch(channel: Channel, **create: Any) -> Call:
-    stream = channel.open("Watch")
-    stream.send(create_request=create)
-    assert stream.next().created
-    return stream
 
 
 def test_field_numbers_are_those_of_etcd() -> None:

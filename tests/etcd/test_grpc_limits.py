@@ -19,7 +19,7 @@ from tests.campaigns.torture.disks import Mode, library
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.grpc_client import Channel, framed, needs_grpc
 from tests.etcd.harness import WITHIN_S, Stream, b64, call
-from tests.etcd.test_grpc import watch
+from tests.etcd.streams import watch
 from tests.security.harness import create_token, token_request
 from tests.support.cluster import ROOT, eventually, request
 

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
 
 from tests.etcd.clients.gateways import Gateways
-from tests.etcd.grpc_client import Call, Channel, needs_grpc
+from tests.etcd.grpc_client import Channel, needs_grpc
 from tests.etcd.harness import WITHIN_S, b64
+from tests.etcd.streams import fetch, send
 from tests.support.cluster import eventually
 
 pytestmark = needs_grpc
@@ -28,19 +27,6 @@ def channel(node: Gateways) -> Iterator[Channel]:
     with Channel(node.ports[1]) as opened:
         yield opened
         eventually("all have ended", lambda: not node.metrics(1)["grpc_streams"], WITHIN_S)
-
-
-def send(channel: Channel, path: str, verb: str = "POST", **fields: Any) -> Call:
-    channel.metadata["content-type"] = "application/json"
-    stream = channel.open(path, verb)
-    stream.write(json.dumps(fields).encode() if fields else b"", end=True)
-    return stream
-
-
-def fetch(channel: Channel, path: str, verb: str = "POST", **fields: Any) -> tuple[int, Any]:
-    stream = send(channel, path, verb, **fields)
-    stream.error()  # reads to the end, where there is no gRPC status
-    return int(stream.headers[":status"]), json.loads(stream.buffer or "null")
 
 
 @pytest.mark.long

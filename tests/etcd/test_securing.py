@@ -11,8 +11,7 @@ from dengine._security.ca import CertSpec, write_certificates
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.grpc_client import Channel, needs_grpc
 from tests.etcd.harness import call
-from tests.etcd.test_grpc import watch
-from tests.etcd.test_json_over_http2 import fetch
+from tests.etcd.streams import fetch, watch
 from tests.security.harness import token_request
 from tests.support.cluster import CONTEXTS
 

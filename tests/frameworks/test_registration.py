@@ -8,9 +8,8 @@ from pathlib import Path
 import pytest
 
 from dengine import Client
-from tests.project.test_docs import DOCS
 from tests.support.cluster import ROOT, Cluster, eventually, free_ports, request
-from tests.support.manual import blocks
+from tests.support.manual import DOCS, blocks
 
 pytestmark = pytest.mark.long
 

@@ -13,13 +13,7 @@ import pydantic
 import pytest
 
 from dengine._machines.serialization import DIGEST, canonical, dumps, loads
-
-
-@dataclass
-class Folder:
-    name: str
-    parent: Any = None
-    children: list = field(default_factory=list)
+from tests.machines.folders import Folder
 
 
 @dataclass(slots=True)

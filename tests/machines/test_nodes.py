@@ -17,8 +17,8 @@ from dengine._core.calls.machines import build_command
 from dengine._machines.divergence import DivergenceDetector, Interval
 from dengine._machines.runner import Runner
 from dengine.errors import OutcomeUnknownError, RequestError
+from tests.machines.folders import Folder
 from tests.machines.ledger import Ledger
-from tests.machines.test_cycles import Folder
 from tests.support.cluster import Cluster, free_ports, shipped_with
 from tests.support.engines import run, until
 

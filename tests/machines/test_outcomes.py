@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager
 
 import pytest
 
@@ -10,10 +10,9 @@ import dengine
 from dengine import errors
 from dengine._machines import agreement, async_runner
 from dengine._model.outcomes import failure
+from tests.machines.outcomes import KEY, delayed
 from tests.support.engines import run, three, until
 from tests.support.processes import in_fork
-
-KEY = bytes(range(24))  # the hashes of an Idempotency-Key and of its request
 
 
 class Stock(dengine.Machine):
@@ -62,23 +61,6 @@ async def nodes(directory, *kinds):
             "all have announced", lambda: all(each._runner.announcing.done() for each in engines)
         )
         yield engines
-
-
-@contextmanager
-def delayed(engine):
-    """Hold back the records of this engine, like a slow network, and send them afterwards."""
-
-    def delay(record):
-        records.append(record)
-        return asyncio.Future()
-
-    records = []
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(engine._runner.agreement, "append", delay)
-        patch.setattr(engine._runner.agreement, "append_quietly", delay)
-        yield records
-    for record in records:
-        engine._runner.agreement.append(record).add_done_callback(lambda sent: sent.exception())
 
 
 def logged(directory, key):

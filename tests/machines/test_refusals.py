@@ -6,8 +6,8 @@ import pytest
 
 import dengine
 from dengine._machines.state import MachineSet
+from tests.machines.outcomes import KEY, delayed
 from tests.machines.programs import as_if_killed
-from tests.machines.test_outcomes import KEY, delayed
 from tests.support.engines import run, three, until
 
 

@@ -10,10 +10,8 @@ import pytest
 
 import dengine
 from tests.support.cluster import ROOT, Cluster
-from tests.support.manual import FENCED, TIMEOUT_S, Block, Shell, blocks, run_page
+from tests.support.manual import DOCS, FENCED, README, TIMEOUT_S, Block, Shell, blocks, run_page
 
-DOCS = ROOT / "docs"
-README = ROOT / "README.md"
 RUNNABLE = [
     README,
     *(

@@ -4,7 +4,6 @@ The web applications and the process pool are run by tests/frameworks.
 """
 
 import json
-import os
 import re
 import signal
 import subprocess
@@ -14,56 +13,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.project.examples import START_S, Example
 from tests.support.cluster import ROOT, Cluster, eventually, free_ports, request
 
-START_S = 15.0
 FAILOVER_S = 5.0
-
-
-def restore_sigint() -> None:
-    """Restore the SIGINT handler, since background jobs of a shell inherit SIG_IGN."""
-    signal.signal(signal.SIGINT, signal.default_int_handler)
-
-
-class Example:
-    """A running example. Its output goes to a file, so it never blocks on a pipe."""
-
-    def __init__(self, folder: Path, name: str, *arguments: object, **variables: str) -> None:
-        folder.mkdir(parents=True, exist_ok=True)
-        self.output = folder / f"{name}.out"
-        environment = {k: v for k, v in os.environ.items() if not k.startswith("DENGINE_")}
-        environment |= {"PYTHONPATH": str(ROOT), **variables}
-        with self.output.open("wb") as output:
-            self.process = subprocess.Popen(
-                [sys.executable, str(ROOT / "examples" / name), *map(str, arguments)],
-                cwd=folder,
-                env=environment,
-                stdout=output,
-                stderr=output,
-                preexec_fn=restore_sigint,
-            )
-
-    @property
-    def lines(self) -> list[str]:
-        return self.output.read_text().splitlines()
-
-    def wait_for(self, pattern: str, seconds: float = START_S) -> str:
-        """Wait for a matching line of output and return it."""
-
-        def find() -> str | None:
-            found = next((line for line in self.lines if re.search(pattern, line)), None)
-            assert found or self.process.poll() is None, self.output.read_text()
-            return found
-
-        return str(eventually(f"a line like {pattern!r}", find, seconds))
-
-    def stop(self, number: int = signal.SIGINT) -> int:
-        self.process.send_signal(number)
-        try:
-            return self.process.wait(10.0)
-        finally:
-            self.process.kill()
-            self.process.wait()
 
 
 @pytest.fixture

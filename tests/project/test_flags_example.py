@@ -12,7 +12,7 @@ import dengine
 from dengine.errors import AccessError
 from examples import flags
 from tests.cli.invoke import dengine as cli
-from tests.project.test_examples import Example
+from tests.project.examples import Example
 from tests.support.cluster import Cluster, eventually
 from tests.support.proxies import proxy_process
 from tests.support.requirements import needs_program

@@ -1,8 +1,6 @@
 """Lazy imports: a program loads only what it needs, yet every public name is available."""
 
 import shutil
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -13,22 +11,12 @@ from dengine._node import datadir
 from dengine._shared.options import options_of
 from dengine.cli import COMMANDS, root
 from dengine.config import single
+from tests.project.imports import loaded
 from tests.support.cluster import ROOT, Cluster, free_ports
 
 # Each takes tens of milliseconds to import, and a client needs none of them.
 HEAVY = {"uvloop", "asyncio", "http.client", "email", "ssl", "msgspec", "prometheus_client", "rich",
          "lz4", "encodings.idna", "opentelemetry", "numpy"}  # fmt: skip
-
-
-def loaded(code: str) -> set[str]:
-    done = subprocess.run(
-        [sys.executable, "-c", f"{code}\nimport sys\nprint(*sys.modules)"],
-        cwd=ROOT,
-        text=True,
-        capture_output=True,
-    )
-    assert done.returncode == 0, done.stderr
-    return set(done.stdout.splitlines()[-1].split())
 
 
 def core(modules: set[str]) -> set[str]:

@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 from dengine.contrib._pyinstaller import hook_directories
-from tests.project.test_imports import loaded
+from tests.project.imports import loaded
 from tests.support.cluster import ROOT
 
 FOUND_ANYWAY = {"collections", "msgspec", "dengine", "dengine.errors", *sys.builtin_module_names}

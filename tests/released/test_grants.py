@@ -8,8 +8,14 @@ import pytest
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.grpc_client import needs_grpc
 from tests.released import versions
-from tests.security.test_grants import ALL, PLAN, attempt, check_every_request, use_new_token
-from tests.security.test_isolation import Race
+from tests.support.limited_tokens import (
+    ALL,
+    PLAN,
+    Race,
+    attempt,
+    check_every_request,
+    use_new_token,
+)
 
 pytestmark = [pytest.mark.released(versions.PREVIOUS), needs_grpc]
 

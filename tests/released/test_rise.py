@@ -14,9 +14,9 @@ from dengine._core.node.status import cluster_version
 from tests.campaigns.torture.directories import contents
 from tests.cli.invoke import dengine as cli
 from tests.released import versions
+from tests.released.checks import agree, check_contents
 from tests.released.content import content
 from tests.released.make import ALONE, unpacked
-from tests.released.test_released import agree, check_contents
 from tests.released.versions import LEVEL, LEVELS, OLD, PREVIOUS, Mixed
 from tests.support.cluster import eventually, request
 from tests.support.requirements import needs_program

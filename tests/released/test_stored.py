@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 import dengine
+from tests.released.checks import agree, summary_of
 from tests.released.clusters import CLUSTERS
 from tests.released.make import ALONE, PROGRAMS, fill, run_program, unpacked
-from tests.released.test_released import agree, summary_of
 from tests.released.versions import LEVELS, PREVIOUS, THIS, output, since
 
 DIRECTORIES = PROGRAMS | {"risen": PROGRAMS["locks"]}

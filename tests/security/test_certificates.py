@@ -11,8 +11,7 @@ from typing import Any
 
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives import serialization
 
 from dengine import Client, config, errors
 from dengine import open as open_store
@@ -22,6 +21,7 @@ from dengine._security.tls import Identity, hosts_of, identity_of, peer_rejectio
 from dengine._system.tls_errors import explain_tls_error
 from dengine.client._auth import Credentials
 from tests.cli.invoke import dengine
+from tests.support.certificates import new_ca, pem
 from tests.support.cluster import CONTEXTS, Cluster, free_ports, request
 
 HOST = "127.0.0.1"
@@ -31,23 +31,6 @@ NODE_FILES = {"certificate": "n1.crt", "key": "n1.key", "authority": "ca.crt"}
 @pytest.fixture(autouse=True)
 def in_tmp_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-
-
-def new_ca(name: str, days: float, issuer: Signer | None = None) -> Signer:
-    key, subject = ec.generate_private_key(ec.SECP256R1()), ca.common_name(name)
-    builder = ca.new_builder(
-        subject, issuer.certificate.subject if issuer else subject, key.public_key(), days
-    )
-    return Signer(
-        builder.add_extension(x509.BasicConstraints(True, None), True)
-        .add_extension(ca.usage(signs=True), True)
-        .sign(issuer.key if issuer else key, hashes.SHA256()),
-        key,
-    )
-
-
-def pem(*signers: Signer) -> bytes:
-    return b"".join(each.certificate.public_bytes(serialization.Encoding.PEM) for each in signers)
 
 
 def sign_with(signer: Signer) -> None:

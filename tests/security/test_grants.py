@@ -2,78 +2,18 @@
 
 import json
 import random
-from contextlib import ExitStack, closing
-from itertools import combinations
+from contextlib import closing
 
 import pytest
 
-from dengine._server.route_table import ROUTES
 from tests.cli.invoke import dengine as cli
 from tests.etcd.grpc_client import needs_grpc
-from tests.security.harness import create_token, run_node, token_request
-from tests.security.requests import OWN, REQUESTS, Draw
-from tests.security.test_isolation import SECRET, TRACES, TRANSPORTS, Race, Secured
-from tests.support.cluster import eventually, request
-
-ALL = ("read", "write", "watch")
-SUBSETS = [subset for size in range(4) for subset in combinations(ALL, size)]
-PLAN = [
-    (route, transport, build)
-    for route in ROUTES
-    for transport in TRANSPORTS[route.port]
-    for build in REQUESTS.get(route.line, ())
-]
-
-
-def use_new_token(race, node, rights):
-    """Give the race a token with these rights under app/, and with all under mine/."""
-    allow = [{"rights": ALL, "prefixes": ["mine/"]}, {"rights": rights, "prefixes": ["app/"]}]
-    admin = (node.data / "admin.token").read_text().strip()
-    token = create_token(node.health, admin, f"t{race.rng.getrandbits(32)}", {"allow": allow})
-    race.token = {"Authorization": f"Bearer {token}"}
-    eventually(
-        "node 1 knows the token",
-        lambda: request(race.node.health, "GET", "/metrics", None, race.token).status == 200,
-        10,
-    )
-
-
-def attempt(race, route, transport, build, outside):
-    """Return whether a request was denied, has shown a value, and has changed a key or a lease."""
-
-    def state():
-        own, others = race.items()
-        assert others == race.others
-        return {key: item["revision"] for key, item in own.items()}, race.renewals()
-
-    lease = race.ask("POST", "/leases", {"ttl": 600})["id"]
-    puts = [{"put": {"key": key, "value": SECRET, "lease": lease}} for key in OWN]
-    race.ask("POST", "/txn", {"then": puts})
-    before = state()
-    with ExitStack() as stack:
-        send = (race.grpc if transport == "grpc" else race.http)(stack, route, transport)
-        denied, data = send(build(draw := Draw(race.rng, lease, outside)))()
-    is_changed = state() != before
-    assert denied or not draw.names_others
-    race.ask("DELETE", f"/leases/{lease}")
-    race.ask("DELETE", "/kv?prefix=app/")
-    return denied, any(trace in data for trace in TRACES), is_changed
-
-
-def check_every_request(race, node, subsets=SUBSETS):
-    for rights in subsets:
-        use_new_token(race, node, rights)
-        shown = changed = 0
-        for route, transport, build in PLAN:
-            where = route.line, transport, rights
-            denied, shows, changes = attempt(race, route, transport, build, outside=False)
-            assert not shows or ("watch" if "watch" in route.line else "read") in rights, where
-            assert not changes or "write" in rights, where
-            assert not denied or rights != ALL or "machines" in route.line, where
-            shown, changed = shown + shows, changed + changes
-            if rights == ALL:
-                attempt(race, route, transport, build, outside=True)
-        assert (shown > 0, changed > 0) == ({*rights} - {"write"} != set(), "write" in rights)
+from tests.security.harness import run_node, token_request
+from tests.support.limited_tokens import (
+    Race,
+    Secured,
+    check_every_request,
+)
 
 
 @needs_grpc

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -17,6 +17,18 @@ from tests.cli.invoke import dengine as cli
 from tests.support.engines import run
 
 KEYS = [b"a", b"b", b"b/1", b"b/2", b"c"]
+DONE, ALREADY_COMPACTED, FUTURE_REVISION = range(3)  # 0, or a CompactRefusal of store/state.pxd
+
+
+class Position(NamedTuple):
+    revision: int
+    term: int
+    after_compacted: int  # the last compacted revision + 1, or 0
+    oldest: int
+
+
+def position(engine: Engine) -> Position:
+    return Position(*history.position(engine))
 
 
 def test_every_past_state_can_be_rebuilt_from_the_newest(tmp_path: Path) -> None:
@@ -26,7 +38,7 @@ def test_every_past_state_can_be_rebuilt_from_the_newest(tmp_path: Path) -> None
             states: list[dict[bytes, Any]] = [{}]
             rng = Random(1)
             while len(states) < 100:
-                before = history.position(engine)[0]
+                before = position(engine).revision
                 if rng.random() < 0.3:
                     await engine.delete_range("b")
                 else:
@@ -51,22 +63,28 @@ def test_every_past_state_can_be_rebuilt_from_the_newest(tmp_path: Path) -> None
 
 
 def test_compaction_is_durable_and_takes_no_revision(tmp_path: Path) -> None:
+    newest = 3
+
     async def compact(where: str, *revisions: int) -> tuple[list[int], int]:
+        """Return the result of compacting at each revision, and the last one that was accepted."""
         async with Engine.open(tmp_path / where, loop="current") as engine:
             await engine.wait_leader(timeout=10)
-            if not history.position(engine)[0]:
-                for value in "123":
-                    await engine.put("k", value)
+            if not position(engine).revision:
+                for value in range(newest):
+                    await engine.put("k", str(value))
             results = [await history.compact(engine, revision) for revision in revisions]
-            assert history.position(engine)[0] == 3 or where != "e"
+            assert position(engine).revision == newest or where != "e"
             assert engine._node is not None
             await engine._node.take_snapshot()
-            return results, history.position(engine)[2]
+            return results, position(engine).after_compacted - 1
 
-    assert run(compact("e", 2, 2, 1, 4, 3)) == ([0, 1, 1, 2, 0], 4)
-    assert run(compact("e", 3)) == ([1], 4)  # after a restart from a snapshot
+    results, compacted = run(compact("e", 2, 2, 1, newest + 1, newest))
+    assert results == [DONE, ALREADY_COMPACTED, ALREADY_COMPACTED, FUTURE_REVISION, DONE]
+    assert compacted == newest
+    # after a restart from a snapshot
+    assert run(compact("e", newest)) == ([ALREADY_COMPACTED], newest)
     cli("recover", tmp_path / "e", tmp_path / "r", "--yes", status=0)
-    assert run(compact("r", 3)) == ([1], 4)
+    assert run(compact("r", newest)) == ([ALREADY_COMPACTED], newest)
 
 
 def test_revisions_older_than_the_history_are_rejected(tmp_path: Path) -> None:
@@ -75,7 +93,7 @@ def test_revisions_older_than_the_history_are_rejected(tmp_path: Path) -> None:
             await engine.wait_leader(timeout=10)
             for i in range(500):
                 await engine.put("k", str(i))
-            oldest = history.position(engine)[3]
+            oldest = position(engine).oldest
             assert 0 < oldest < 500
             (row,) = history.Rewind(engine, oldest, 500, b"", None, None).replaced()
             assert row[1] == str(oldest - 1).encode()

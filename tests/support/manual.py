@@ -21,6 +21,8 @@ from typing import NamedTuple
 from tests.support.cluster import ROOT, SLOWDOWN, eventually, free_ports, request
 from tests.support.requirements import PATH, not_installed, require
 
+DOCS = ROOT / "docs"
+README = ROOT / "README.md"
 HTTP_PORTS, HEALTH_PORTS = (8081, 8082, 8083), (10001, 10002, 10003)
 PORTS = (*HTTP_PORTS, *HEALTH_PORTS, 9081, 9082, 9083, 8080, 8090)
 PORTS += (8001, 8002, 8003, 8004, 10004, 9084)  # of docs/embedding.md

@@ -9,18 +9,9 @@ import pytest
 
 import dengine
 from dengine import errors
-from dengine.cache._layout import ZERO
 from tests.support.cluster import eventually, free_ports
 from tests.support.volumes import needs_mounts, run_on_volume
-
-
-def listed_bytes(store):
-    """Return the sum of the sizes in the index, after checking it against the counter."""
-    used, index = store.txn(
-        then=[{"get": {"key": "cache/used"}}, {"items": {"prefix": "cache/i/"}}]
-    ).results
-    assert int(used) - ZERO == sum(int(record.split()[0]) for _, record in index)
-    return int(used) - ZERO
+from tests.values.cache_index import listed_bytes
 
 
 def test_ten_times_the_bound_stays_within_it(store):
@@ -72,7 +63,7 @@ def test_entries_can_be_deleted_on_a_full_disk(tmp_path):
         32,
         """import contextlib, os, sys, dengine
 from tests.support.cluster import eventually
-from tests.values.test_cache import listed_bytes
+from tests.values.cache_index import listed_bytes
 def accepts(key, value):
     with contextlib.suppress(dengine.errors.NoSpaceError):
         cache.set(key, value)

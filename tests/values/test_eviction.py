@@ -11,7 +11,7 @@ from benchmarks.hit_rates import WORKLOADS, hit_rates
 from dengine._machines import serialization
 from dengine.cache import _entries
 from dengine.contrib._cache import FrameworkCache
-from tests.values.test_cache import listed_bytes
+from tests.values.cache_index import listed_bytes
 
 
 class Counted:

@@ -5,9 +5,8 @@ import sys
 
 import pytest
 
-from tests.project.test_docs import DOCS, README
 from tests.support.cluster import ROOT
-from tests.support.manual import blocks
+from tests.support.manual import DOCS, README, blocks
 
 PROGRAM = """
 from datetime import timedelta
