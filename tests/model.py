@@ -4,6 +4,11 @@
 errors. It follows docs/transactions.md and shares no code with the core. `Generator` draws commands
 whose keys, bounds and revisions collide. `perform` runs a command on a model or a blocking store,
 and `perform_async` on an asynchronous one.
+
+    python -m tests.model --commands 1000000    compares a Store with the model
+
+To add a command, add a method to `Model` and generate it in `Generator.command`. Transaction
+operations belong in `Transaction`, and in `Generator.step` or `Generator.comparison`.
 """
 
 from __future__ import annotations

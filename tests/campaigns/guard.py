@@ -12,6 +12,9 @@ The counts depend on the compiler, interpreter and C library, so the guard is sk
 status 77, if these differ from the ones in the file. glibc is forced to use its baseline x86-64
 routines, so the processor matters only if it lacks a CRC instruction. The operations are in
 tests/campaigns/sim/work.pyx, except those that need Python.
+
+The guard also fails if the set of operations changes. It is skipped in a debug build, and without
+Valgrind.
 """
 
 import argparse

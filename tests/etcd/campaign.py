@@ -7,6 +7,11 @@
 
 The requests are divided into runs. Each run has its own seed, starts with two empty stores and ends
 with a round of watches. The campaign stops at the first difference and exits with status 1.
+
+It needs etcd 3.4 (`apt install etcd-server`). compare.py and watches.py list the permitted
+differences. Add requests to `Generator` or `INVALID` in requests.py, and try them with --itself
+first. `make test-long` uses only one seed, so run the campaign after changing how requests are
+evaluated.
 """
 
 from __future__ import annotations

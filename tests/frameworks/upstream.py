@@ -9,6 +9,9 @@ The last two also run our own quick tests of the backends.
 The tests come from the source packages of the installed versions, which pip downloads into
 build/frameworks. The files in suites/ only point them at dengine. Each suite runs in its own
 pytest. Many of these tests assert on elapsed time, so a failed one gets two more attempts.
+
+The words `shared` and `cluster` select a store, and a word such as `django` or `limits` a suite. CI
+omits four tests of `limits` that allow only milliseconds for several requests.
 """
 
 import fcntl

@@ -1,6 +1,27 @@
 """No acknowledged write is lost when a real process is killed or fails at a failpoint.
 
 Failpoints exist only in a debug build or after `make mutants`. Otherwise these tests are skipped.
+
+DENGINE_FAILPOINT=name:nth:action makes a process die (`kill`), fail (`eio`) or `pause` for a second
+when it reaches that failpoint for the nth time. They are at these places:
+
+    flush.write, .sync, .synced     before a job's write, its fsync, and the acknowledgement
+    flush.name                      before a new segment's name is synced
+    log.write, .remove              before a MemFirst write; before a segment is removed
+    meta.slot                       between the two slots (odd n), and after both (even n)
+    prepare.write, .renamed         during zero-filling; before the directory sync
+    snapshot.create, .write, .sync, .read
+                                    the stages of writing a snapshot
+    snapshot.rename, .renamed, .named
+                                    before the rename, the directory sync, and removing older ones
+    transfer.write, .rename, .renamed
+                                    before writing a piece, the rename, and the directory sync
+    install.log, .done              before and after the log is restarted behind a snapshot
+    recovery.tidy                   before recovery removes dead segments
+    step.send, .apply, .deliver     before a step sends frames, applies entries, delivers results
+
+To add one, write `FAILPOINT(b"module.what")` as a statement, or combine it with `or` with a call
+that returns an errno. Add its name to a test here and to this list.
 """
 
 import os

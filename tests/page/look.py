@@ -3,6 +3,8 @@
 Three nodes run under load, then two are killed, and then the third. In each state this saves light
 and dark screenshots from Chromium and runs the accessibility checker axe-core, installed from npm.
 It fails on axe violations, console messages or horizontal overflow.
+
+Copy healthy-light.png to docs/page/ to update the manual.
 """
 
 import json

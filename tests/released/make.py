@@ -6,6 +6,27 @@ data-RELEASE.tar.xz has stores and a cluster with plain keys, and `content.json`
 features-RELEASE.tar.xz has what the programs in stored/ and the clusters in clusters.py write, with
 backups and an export. Its `features.json` has the content that the release acknowledged.
 Create an archive once, with that version, and never regenerate it with a later one.
+
+The entries of the second archive, with the first release that has each:
+
+- `keys` (0.1): a small store and its backup. From 0.6 also its export, keys.jsonl.
+- `locks`, `risen` (0.2): leases, held locks, and writes whose outcome depends on the cluster
+  version. `risen` began as a restored backup of 0.1.
+- `ledger` (0.2): a state machine with its own `save`, and commands that fail or refuse after a
+  change.
+- `tokens` (0.2): three nodes with access control, a token limited to a prefix, and a backup.
+- `journal` (0.3): three nodes whose programs disagreed, and a backup. It has failures, state
+  transfers and, in 0.3, votes.
+- `states`, `taxes` (0.3): an automatically saved state, from 0.8 with a cycle; logs that ran in a
+  changed decimal context.
+- `values` (0.3): 1,000 generated values in views, caches and `once`, half of them also as arguments
+  of logged commands.
+- `caches`, `queues` (0.3): entries of the cache backends, rate limits and memoized results; huey's
+  tasks with a half-finished chord, and APScheduler's jobs.
+
+The tests delete the `clock` files, and the programs in stored/ fix `time.time`, so that nothing
+expires with the age of an archive. To cover a new kind of data, add a program there and list it in
+`PROGRAMS`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The interpreter for scenario files. docs/internals/testing.md describes the commands.
+"""The interpreter for scenario files. __main__.py describes the commands.
 
 Scenarios run on the simulator's cluster, with the production core and all invariants checked after
 each step, but without random timing.

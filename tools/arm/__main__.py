@@ -7,6 +7,13 @@ mixed     a cluster of x86-64 and ARM nodes, and data that moves between them
 kernel    the mapped log, returning memory and direct reads, on a kernel with 16 KiB pages
 
 Everything that it downloads and builds stays in build/arm for the next run.
+
+It needs Python 3.11 and Linux 6.7, and names the packages that are missing. The wheel is copied to
+dist/ only if the tests pass.
+
+Under emulation, TEST_SLOWDOWN multiplies the limits at which a test counts as hanging, and tests
+that bound real time are left out. Under qemu's user mode, a revision may jump after kill -9, and
+shared stores read through the socket. `kernel` shows that neither happens on an ARM kernel.
 """
 
 import os

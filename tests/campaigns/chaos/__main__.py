@@ -7,6 +7,33 @@
 Everything runs in private namespaces and one temporary directory, which disappear with this
 process. Failed and void (inconclusive) runs are kept under logs/chaos.
 Exit status: 0 without violations, 1 with violations, 2 if all runs were void.
+
+A run has three to five servers, each in its own network and mount namespaces and on its own ext4
+image. That needs root, iproute2, nftables and loop devices. Without them, it only pauses and kills
+nodes on loopback. With DENGINE__LOG__MMAP=Never, all nodes use pwrite, instead of one in three.
+
+Faults come in storms of two to four: full, partial and one-way partitions, packet loss, resets,
+pauses, kill -9, power cuts, wall clock jumps, leadership transfers and member replacement. The
+first fault acts alone for a while, because a stale read can be seen only while writes still
+succeed. A power cut shuts down the file system and restarts the node with another boot ID. With
+MemFirst, only a minority is ever without power or recovering. A seed repeats the faults, but not
+the timing.
+
+Meanwhile 10 to 16 clients send requests to all nodes, and others watch keys and contend for a lock.
+A run passes if:
+
+- the history is valid, and every node ends with all acknowledged writes;
+- health checks every 5 ms never show two primaries or a falling term, and respond within 3 s;
+- no node exits by itself, and all exit with status 0 at the end;
+- every node accepts a write within 15 s of the last fault, and all converge within another 15 s.
+
+A run is void if it proved too little: under 1,500 completed operations, under three quarters of its
+faults confirmed, no overlapping faults, a failed tool, or a deadline missed while the machine
+itself stalled. A safety violation counts even then.
+
+To add a fault, give it a weight in `LINK_KINDS` or `NODE_KINDS` in plan.py, and choose its targets
+in `plan.links` or `plan.victims`. Implement it in `Faults.links` or `Faults.strike`, with evidence
+that it took effect. Checks of health responses go in `Watch.take`.
 """
 
 import argparse

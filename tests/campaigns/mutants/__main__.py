@@ -14,6 +14,20 @@ simulator does not run.
 that are slow according to timings.json, which a run of all mutants updates.
 
 The exit status is 1 if fewer than 95% are killed, a survivor has no explanation, or a run hangs.
+
+A run that hangs is killed after 15 minutes, with its nodes, and the campaign continues. A patch
+that does not apply fails it too.
+
+The seeds run without the core's invariants, which would often stop the node first, and so hide a
+broken check of the simulator. DENGINE_INVARIANTS=1 keeps them on, as for the named tests.
+
+To add a mutant, write a hunk in patches/ that uses `MUTANT(n)`, add it to table.py, and run `make
+mutants ONLY=n`. To see which invariant or assertion catches a mutant of the core:
+
+    python -m tests.campaigns.mutants.plant COPY    # a copy of the checkout
+    cd COPY
+    DENGINE_BUILD=debug DENGINE_TESTS=1 python setup.py --quiet build_ext --inplace
+    DENGINE_INVARIANTS=1 DENGINE_MUTANT=6 python -m tests.campaigns.mutants.seeds 20
 """
 
 from __future__ import annotations

@@ -5,6 +5,12 @@
 A part fails if a run exits with an error, or if the sanitizer misses a deliberate fault. Builds go
 to build/sanitize, a copy of this checkout, so the modules imported here are not replaced. The
 workloads for ThreadSanitizer are in races.pyx and threads.py.
+
+    asan    AddressSanitizer and UBSan on all decoders and the in-process tests of the core
+    tsan    ThreadSanitizer on the job ring, workers and pinned trees without the GIL, and on Store
+    store   eight threads and a metrics scraper on a release Store, compared with a locked dict
+
+`--short` is the form for `.ci/run full`, without ThreadSanitizer.
 """
 
 import argparse

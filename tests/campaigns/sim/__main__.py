@@ -7,6 +7,34 @@
 Every 100th seed runs twice, and the digests of its events must be equal. plan.py derives a run from
 its seed. The exit status is 1 after a violation, and 2 if a campaign of at least 1,000 seeds missed
 a situation listed in cover.py.
+
+A run has one node, or three to seven. These things happen to them:
+
+- Processes are killed, paused, stopped or lose power.
+- Links are cut in one or both directions. Frames are lost, duplicated, reordered or damaged.
+- Disks fill up, tear writes, fail fsyncs, and keep or lose each unsynced sector independently.
+- Clients write, read, watch, take locks and run state machine commands.
+- In a quarter of the seeds, a second cluster has the same cluster ID and node IDs (neighbor.py).
+- In a quarter of the seeds, the nodes stay at cluster version 1 like those of 0.9, and restart as
+  either release, so that faults hit the rise to the live version.
+- Some runs idle for a long time (idle.py), or delay the attempts of a write (late.py).
+
+After every step, checks.pyx verifies one leader per term, log matching, leader completeness, equal
+states, one primary, and that no step waits for an fsync. Commits and votes must rest on bytes that
+are really stored, and a node that forgot a committed entry must mark its votes. At the end,
+history.py checks every response against an independent replay of the log. Watchers must have missed
+nothing silently, and locks must have been exclusive.
+
+With MemFirst, a committed entry may be lost only if no voter has it, all nodes took part in the
+election, it was acknowledged within `max_unflushed_ms`, and the revision jumped.
+
+When a seed fails, `--seed` shrinks its plan. Save that as found/NAME.json to make it a regression
+test. Timings come from the seed, so if you change how the simulator draws random numbers,
+reintroduce the bug and find a new plan.
+
+To add a fault, give it a weight in `KINDS` in plan.py, a method in run.py and a line in cover.py.
+To add an invariant, write a method of `Checks` that raises `Violation`, and call it from
+`after_step` (each step), `on_send` (each frame), `check_commit` or `check_leader`.
 """
 
 from __future__ import annotations

@@ -4,6 +4,17 @@
 
 The complete specification must hold, and each variant without a rule ("Variant" in the modules)
 must produce a violation. The exit status is 1 otherwise, and 2 if Java is missing.
+
+With the traces, `make spec` takes about 80 minutes on two cores. The variants are listed in
+`CHECKS`.
+
+dengine.tla covers elections, replication, recovering nodes and membership over an unreliable
+network. lease.tla covers the leader lease, restarts and leadership transfer. TLC explores all
+states within small bounds, and 100,000 random walks for four nodes. No committed entry may be lost
+and no read may be stale.
+
+machines.tla covers the outcomes of state machine commands, with programs that disagree, crashes,
+and records that leader changes lose or delay. What a caller saw or a node saved must match the log.
 """
 
 from __future__ import annotations

@@ -5,6 +5,14 @@
 TLC must accept each recorded trace, using trace.tla. It must also reject each kind of falsified
 trace, such as a commit without acknowledgements, at exactly the falsified event. The exit status is
 1 otherwise.
+
+The traces are those of MemFirst clusters. The specification therefore allows what the code does:
+
+- A no-op reaches the disk some time after the election, and before any later entry. The first entry
+  need not be on the first leader's disk.
+- A recovering node may have stale information about its leader's log. It must still wait for the
+  no-op.
+- A node may hear of a term that no node has saved.
 """
 
 from __future__ import annotations

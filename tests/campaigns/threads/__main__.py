@@ -2,6 +2,22 @@
 
 Each seed runs in a process of its own, since a race can crash it. The exit status is 1 on any
 violation. A seed repeats the plan and the places of long pauses, but not the whole schedule.
+
+    python -m tests.campaigns.threads [--seeds 56] [--minutes 15]
+    python -m tests.campaigns.threads --from 481 --seeds 1            repeat one run
+    python -m tests.campaigns.threads --only "Machines on Engine,"    the plans with this text
+
+A seed chooses one of the programs in programs.py and a class, or an engine in the caller's loop or
+in a cluster. In half of the runs, one or two threads close it in the middle. Some of the pauses of
+switches.py outlast a Store's tick or a whole `close`.
+
+A run fails on a wrong value, two holders of a lock, a key that does not expire, a call that hangs,
+a thread that remains, a warning, or a logged error. Calls may raise only after the close has begun,
+and only ClosedError, UnavailableError or LeaseLostError. The reopened store must have every
+acknowledged write.
+
+Turn a finding into a test with points.py, which makes the race repeatable. To add a program, list
+it in `PROGRAMS` in programs.py.
 """
 
 import argparse
@@ -45,7 +61,7 @@ def run_seed(seed: int) -> tuple[int, str]:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
     parser.add_argument("--from", dest="first", type=int, default=1)
     parser.add_argument("--seeds", type=int, default=56)
     parser.add_argument("--minutes", type=float, help="run for this long instead")

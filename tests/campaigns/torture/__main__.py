@@ -6,6 +6,28 @@
 Failed runs are kept under logs/torture. Power cuts need root, namespaces and loop devices, and are
 skipped with a notice otherwise.
 Exit status: 0 without violations, 1 with violations, 2 if no fault took effect.
+
+Faults hit three loaded nodes one at a time. The nodes have small segments and frequent snapshots,
+and with DENGINE__LOG__MMAP=Never they use pwrite instead of the mapped log. After each fault, all
+acknowledged writes are read back. At the end, the nodes must hold the same data and pass `dengine
+check`. Only "MemFirst, all" may lose writes: those of the last `max_unflushed_ms`.
+
+`--runs 11` runs each kind once:
+
+- "DiskFirst, one", "DiskFirst, all", "MemFirst, one", "MemFirst, all": a power cut of one node or
+  of all.
+- "MemFirst, lost disk": one follower is paused, the other's disk is remounted without a reboot, and
+  the leader is killed.
+- "kills": kill -9 at random moments and at each failpoint.
+- "repairs": damage to a stopped node's record, header, watermark, snapshot or `meta` slot.
+- "only holder": damage to the only follower with the newest records while the leader is down. No
+  node may lead until it returns.
+- "failed sync": EIO from fsync. The node must exit with status 1 and restart as recovering.
+- "stalled disk": fsync hangs. A stalled leader must be replaced within 10 s.
+- "full disk": one to three disks fill up. Writes must resume within 10 s of freeing space.
+
+To add a kind, write a `Run` whose `inject_fault` injects the fault, restarts the node and calls
+`verify`. List it in `KINDS` and in `make` below.
 """
 
 from __future__ import annotations

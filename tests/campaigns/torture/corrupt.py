@@ -6,6 +6,9 @@ In each directory, every bit is flipped, every 512-byte block is zeroed, and eve
 to every length, extended, removed and emptied. Each case runs `check` and then starts a single node
 on an in-memory disk until it has applied its log. The exit status is 1 on silent data loss, on a
 crash, or if `check` and startup disagree.
+
+Startup must recover everything, refuse without changing a byte, or drop only entries that were
+unacknowledged or beyond the newest watermark, the latter with a warning.
 """
 
 from __future__ import annotations

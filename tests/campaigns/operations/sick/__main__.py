@@ -10,6 +10,30 @@ calls other than get and put), and from 10 s after the fault at most 1 % slower 
 scenarios are overload, the loss of the majority and those of slow.py. Logs of cells that miss their
 goal or are void are kept under logs/sick. The exit status is 1 if a cell missed its goal, and
 otherwise 2 if one was void.
+
+All cells take about 12 minutes. Each starts three nodes behind the shipped Nginx and HAProxy files,
+and makes one sick for 15 s. The node is killed, frozen, cut off from its peers in one or both
+directions, unreachable, out of disk space or memory, or its fsyncs hang. Or it loses its directory
+while running, restarts empty, or restarts with 200,000 keys. In one more cell, a follower is killed
+while the history holds little more than a second. Network faults and the full disk have the same
+requirements as the chaos campaign, and are skipped otherwise.
+
+Meanwhile 500 reads and writes a second arrive on a fixed schedule: from plain HTTP without retries
+through each proxy, and from Client and AsyncClient, directly and through each proxy. Times count
+from when a call was due. Half of the clients' calls are `get_many`, ranges, `add` and `transact`,
+of which no read may be stale and no increment lost or repeated. Other callers hold locks, watch
+busy and quiet keys, and renew 100 leases over gRPC. Like etcd's own client, the gRPC client changes
+nodes only after an error, so its losses on a frozen or unreachable node are reported but allowed.
+
+These cells have other goals:
+
+- "only leader left", "only follower left": two nodes are down for 12 s. Every caller must get a
+  node's error within 7 s and never a 502. All resume within 3 s of the return, including `lead`.
+- "overload": at twice the peak rate of writes, over 70 % of the peak succeeds, and none gets a 502.
+
+A cell is void, and runs once more, if its fault did not take effect. The times need an idle
+machine, and a note says when the load generator itself was late. To add a fault, list it in
+`FAULTS` in faults.py.
 """
 
 from __future__ import annotations

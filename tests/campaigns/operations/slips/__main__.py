@@ -3,6 +3,9 @@
     python -m tests.campaigns.operations.slips [PREFIX...]
 
 The exit status is 1 unless every slip ends in one healthy cluster with all acknowledged writes.
+
+A slip is a procedure of the manual that is done twice, on the wrong node, with an old copy or with
+another cluster's address. Meanwhile a supervisor restarts the nodes.
 """
 
 import sys
