@@ -1,4 +1,7 @@
-"""Admin requests to a node's health port: their options, and how failures map to errors."""
+"""Admin requests to a node's health port: their options, and how failures map to errors.
+
+They use urllib, as they need single attempts, redirects and path prefixes, which the client lacks.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,8 @@ Idempotency-Key. All attempts of a write carry the same deadline, which passes b
 
 So a write waits for a deadline, which only a node with a leader gives. It goes without one if a
 proxy refuses GET /limits, or if the link is too slow, and is then not repeated; see _retry.py.
+A proxy's 503 may also mean that its nodes are down, so that counts as a refusal only after a read
+has reached a node. A deadline is replaced only if all attempts are known to have failed.
 """
 
 from __future__ import annotations
