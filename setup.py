@@ -102,7 +102,7 @@ COLD = set(
 )
 # Cython's support code is compiled once, into this module, instead of into every module.
 RUNTIME = "dengine._core.base.cython_runtime"
-LIBRARY = "dengine._core.library"  # has all modules but HTTP2; see dengine/_core/__init__.py
+LIBRARY = "dengine._core.compiled"  # has all modules but HTTP2; see dengine/_core/__init__.py
 HTTP2 = Path("dengine/_core/http/http2.pyx")  # optional: it needs the headers of libnghttp2
 LINUX_ONLY = Path("dengine/_core/base/linux.pyx")
 if FLAVOUR not in COMPILE:

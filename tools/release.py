@@ -30,7 +30,7 @@ GENERATED = re.compile(
     r"PKG-INFO$|setup\.cfg$|dengine\.egg-info/|dengine-[^/]+\.dist-info/"
     r"|dengine\.libs/libnghttp2|dengine/_core/http/http2\.so$"
 )
-LIBRARY = "dengine/_core/library.so"
+LIBRARY = "dengine/_core/compiled.so"
 # The Python and glibc (2.36) versions of the Debian release in tools/guest.
 IMAGE_PYTHON = "cp311"
 IMAGE_GLIBC = 36

@@ -16,7 +16,7 @@ if getattr(sys.flags, "gil", None) == 0:
     raise ConfigError("dengine needs the GIL; run Python without PYTHON_GIL=0 and -X gil=0")
 
 HERE = os.path.dirname(__file__)
-LIBRARY = os.path.join(HERE, f"library{EXTENSION_SUFFIXES[0]}")
+LIBRARY = os.path.join(HERE, f"compiled{EXTENSION_SUFFIXES[0]}")
 SEPARATE = "dengine._core.http.http2"  # it is optional, and linked with libnghttp2
 
 

@@ -25,7 +25,7 @@ def test_the_hook_lists_the_imports_of_compiled_modules():
     }
     missing = imported - {*listed} - FOUND_ANYWAY - OPTIONAL
     assert not {name for name in missing if not name.startswith("dengine._core")}
-    assert "dengine._core.library" in listed
+    assert "dengine._core.compiled" in listed
 
 
 def test_the_hook_lists_the_compiled_module_of_tomli():

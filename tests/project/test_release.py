@@ -22,7 +22,7 @@ OTHERS = {".gitignore": "dist\nbuild\n*.key", "build/site/index.html": "", "deng
 WHEEL = "dist/dengine-1.2.3-cp311-cp311-manylinux_2_34_x86_64.whl"
 PURE_WHEEL = f"dist/dengine-1.2.3-{TAG}.whl"
 INSTALLED = [
-    "dengine/_core/library.cpython-311-x86_64-linux-gnu.so",
+    "dengine/_core/compiled.cpython-311-x86_64-linux-gnu.so",
     "dengine/version.py",
     "dengine-1.2.3.dist-info/licenses/LICENSE",
 ]
@@ -106,13 +106,13 @@ def test_packages_must_match_the_commit(root: Path) -> None:
     old, stray, missing = release.faults_of_packages(root)
     assert "1.2.2.tar.gz is no package of this release" in old
     assert ".tar.gz holds dengine/n1.key" in stray
-    assert ".whl lacks dengine/_core/library.so" in missing
+    assert ".whl lacks dengine/_core/compiled.so" in missing
 
 
 def test_pure_wheel_is_required_and_has_no_core(root: Path) -> None:
     pack(root, [*PACKED], INSTALLED, INSTALLED)
     [fault] = release.faults_of_packages(root)
-    assert f"{TAG}.whl holds dengine/_core/library.so" in fault
+    assert f"{TAG}.whl holds dengine/_core/compiled.so" in fault
     (root / PURE_WHEEL).unlink()
     assert "run make wheels" in next(release.faults_of_packages(root))
 

@@ -11,7 +11,7 @@ hiddenimports = [
     *(
         ".".join([*path.parent.relative_to(PACKAGE.parent).parts, path.name.partition(".")[0]])
         for pattern in (
-            "_core/library.*.so",
+            "_core/compiled.*.so",
             "_core/*/http2.*.so",
             "_model/[!_]*.py",
             "_system/[!_]*.py",
