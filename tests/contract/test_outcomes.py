@@ -217,8 +217,8 @@ def test_conflict_message_is_the_same_for_store_and_client(peer: Peer, tmp_path:
 
 # ------------------------------------------------------------------------------------------ manual
 def test_troubleshooting_pairs_exceptions_with_their_codes() -> None:
-    pairs = re.findall(r"`(\w+Error)` \((\d+)(?: `(\w+)`)?\)", page("troubleshooting"))
-    assert len(pairs) >= 6
+    pairs = re.findall(r"`(\w+Error)` \((\d+)(?:\s`(\w+)`)?\)", page("troubleshooting"))
+    assert len(pairs) >= 8
     known = {
         (row.error.__name__, str(row.http), code)
         for row in OUTCOMES.values()
