@@ -9,6 +9,10 @@ from cpython.pycapsule cimport PyCapsule_GetPointer
 from libc.errno cimport EAGAIN, EFAULT, EINTR, EOPNOTSUPP, errno
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
+from posix.resource cimport getrusage, rusage
+from posix.time cimport (CLOCK_BOOTTIME, CLOCK_MONOTONIC_COARSE, CLOCK_THREAD_CPUTIME_ID,
+                         clock_gettime, timespec)
+from posix.unistd cimport ftruncate, usleep
 
 from dengine._core.base.interfaces cimport MAP_AUTO, MAP_NEVER, PAGE, Io, Mapping, unlikely
 
@@ -41,8 +45,6 @@ cdef extern from "<fcntl.h>" nogil:
     int O_RDONLY, O_DIRECTORY
 
 cdef extern from "<unistd.h>" nogil:
-    int ftruncate(int fd, long size)
-    int usleep(unsigned int us)
     long syscall(long number, ...)
 
 cdef extern from "<sys/syscall.h>":
@@ -118,18 +120,7 @@ cdef extern from * nogil:
     int write_in_place(int fd)
 
 cdef extern from "<sys/resource.h>" nogil:
-    struct rusage:
-        long ru_nvcsw
-    int getrusage(int who, rusage *to)
     int RUSAGE_THREAD
-
-cdef extern from "<time.h>" nogil:
-    struct timespec:
-        long tv_sec
-        long tv_nsec
-    int clock_gettime(int clock, timespec *to)
-    int CLOCK_BOOTTIME, CLOCK_THREAD_CPUTIME_ID, CLOCK_MONOTONIC_COARSE
-
 
 cdef enum:
     FREE_BYTES = 4 << 20        # bytes truncated at a time: about 0.5 ms of CPU

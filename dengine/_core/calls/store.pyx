@@ -5,7 +5,11 @@ and durability of writes.
 """
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
+from cpython.exc cimport PyErr_CheckSignals
+from cpython.ref cimport Py_REFCNT
 from libc.stdint cimport SIZE_MAX, uint32_t
+from posix.time cimport CLOCK_REALTIME, clock_gettime, timespec
+from posix.unistd cimport usleep
 
 from dengine._core.base.interfaces cimport (CONFLICT, DISK_FIRST, OK, STOPPED, Item, Outcome,
                                             unlikely)
@@ -35,19 +39,7 @@ cdef extern from "system.h" nogil:
 cdef extern from "<sched.h>" nogil:
     int sched_yield()
 
-cdef extern from "<unistd.h>" nogil:
-    int usleep(unsigned int us)
-
-cdef extern from "<time.h>" nogil:
-    struct timespec:
-        long tv_sec
-        long tv_nsec
-    int clock_gettime(int clock, timespec *to)
-    int CLOCK_REALTIME
-
 cdef extern from "Python.h":
-    Py_ssize_t Py_REFCNT(object)
-    int PyErr_CheckSignals() except -1
     unsigned long PyThread_get_thread_ident()
 
 cdef enum:

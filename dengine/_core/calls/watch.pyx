@@ -1,4 +1,5 @@
 """Waiting for watch events in threads and asyncio tasks. store/watchers builds the events."""
+from cpython.exc cimport PyErr_CheckSignals
 from libc.stdint cimport uint8_t
 
 from dengine._core.calls.engine cimport Mailbox
@@ -13,9 +14,6 @@ from dengine.errors import RequestError, UnavailableError
 
 cdef extern from "<sched.h>" nogil:
     int sched_yield()
-
-cdef extern from "Python.h":
-    int PyErr_CheckSignals() except -1
 
 cdef enum:
     POLL_US = 1000000           # interval between checks for signals and a closed store

@@ -1,8 +1,10 @@
 """Worker threads that run disk jobs and notify the driver. See worker.pxd."""
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
-from libc.stdint cimport int64_t, uint64_t
+from libc.stdint cimport uint64_t
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset
+from posix.time cimport clock_gettime, timespec
+from posix.unistd cimport write
 
 from dengine._core.base.interfaces cimport JOB_FREE, JOB_REMOVE, unlikely
 from dengine._core.disk.jobs cimport (fence_full, load_acquire, pthread_mutex_destroy,
@@ -10,15 +12,6 @@ from dengine._core.disk.jobs cimport (fence_full, load_acquire, pthread_mutex_de
                                       refresh_mark, run, store_release)
 
 from dengine.errors import InvariantError, StorageError
-
-cdef extern from "<unistd.h>" nogil:
-    int64_t write(int fd, const void *p, size_t n)
-
-cdef extern from "<time.h>" nogil:
-    struct timespec:
-        long tv_sec
-        long tv_nsec
-    int clock_gettime(int clock, timespec *to)
 
 cdef extern from "system.h" nogil:
     int CONDITION_CLOCK

@@ -12,7 +12,7 @@ from httptools import HttpParserCallbackError, HttpParserError, HttpParserUpgrad
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport UINT64_MAX
-from libc.string cimport memchr, memcmp, memset, strncmp
+from libc.string cimport memchr, memcmp, memset, strncasecmp, strncmp
 
 from dengine._core.base.digest cimport digest
 from dengine._core.base.interfaces cimport EVENTUAL, LEASE, LINEARIZABLE, likely, unlikely
@@ -32,9 +32,6 @@ from dengine._core.store.command cimport (EXISTS, IS_REVISION, encode_delete, en
 from dengine._core.store.txn_builder import build_delete, build_put, check_put
 from dengine._model.outcomes import OUTCOMES
 from dengine.errors import RequestError, TooLargeError
-
-cdef extern from "<strings.h>" nogil:
-    int strncasecmp(const char *a, const char *b, size_t n)
 
 cdef enum Deferred:                 # headers that are evaluated when the head is complete
     NOTHING = 0

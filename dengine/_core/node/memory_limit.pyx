@@ -5,17 +5,12 @@ from libc.stdio cimport sscanf
 from libc.string cimport strlen, strstr
 from posix.fcntl cimport O_CLOEXEC, O_RDONLY, open as open_file
 from posix.stat cimport fstat, struct_stat
-from posix.unistd cimport close, read
+from posix.unistd cimport _SC_PAGESIZE, close, read, sysconf
 
 from dengine._core.base.interfaces cimport Io
 from dengine._core.base.memory cimport HEADROOM, can_allocate, has_reserve
 from dengine._core.store.tree cimport (bytes_reusable, bytes_unused, heap_file, is_trim_due, trim,
                                        trim_step)
-
-cdef extern from "<unistd.h>":
-    enum:
-        _SC_PAGESIZE
-    long sysconf(int name)
 
 cdef enum:
     CHECK_US = 10000            # interval between checks; replaying a log adds 10 MB in this time

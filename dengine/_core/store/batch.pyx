@@ -4,7 +4,7 @@ The subclasses in calls/ submit the command and wait for it.
 """
 from cpython.bytes cimport (PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize,
                             PyBytes_GET_SIZE)
-from cpython.unicode cimport PyUnicode_CheckExact
+from cpython.unicode cimport PyUnicode_AsUTF8AndSize, PyUnicode_CheckExact
 from libc.string cimport memcpy, memset
 
 from dengine._core.base.fields cimport Writer
@@ -13,9 +13,6 @@ from dengine._core.store.command cimport (BATCH, COMMAND_HEADER, DELETE, MAX_CHA
                                           bytes_of, check_size, put_change)
 
 from dengine.errors import BatchFullError
-
-cdef extern from "Python.h":
-    const char *PyUnicode_AsUTF8AndSize(object text, Py_ssize_t *size) except NULL
 
 cdef enum:
     INITIAL_SIZE = 32 << 10             # bytes; the buffer doubles as it fills
