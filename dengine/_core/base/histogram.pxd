@@ -4,8 +4,7 @@
 # times each power of ten, from 10 us to 10 s.
 from libc.stdint cimport uint64_t
 
-cdef extern from "native.h" nogil:
-    void store_release(uint64_t *at, uint64_t x)
+from dengine._core.base.native cimport store_release
 
 cdef enum:
     BOUNDS = 19                 # one extra bucket counts samples above the last bound

@@ -15,6 +15,7 @@ from posix.time cimport (CLOCK_BOOTTIME, CLOCK_MONOTONIC_COARSE, CLOCK_THREAD_CP
 from posix.unistd cimport ftruncate, usleep
 
 from dengine._core.base.interfaces cimport MAP_AUTO, MAP_NEVER, PAGE, Io, Mapping, unlikely
+from dengine._core.base.native cimport prefetch_all
 
 cdef extern from "mapped.h" nogil:
     uint64_t map_generation
@@ -27,9 +28,6 @@ cdef extern from "mapped.h" nogil:
     void map_release(char *at, uint64_t from_, uint64_t to)
     uint64_t map_resident(char *at, uint64_t from_, uint64_t to)
     int munmap(void *at, size_t n)
-
-cdef extern from "native.h" nogil:
-    void prefetch_all(const void *at, size_t n)
 
 cdef extern from "free_space.h" nogil:
     long bytes_to_free(int fd)

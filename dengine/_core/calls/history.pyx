@@ -10,6 +10,7 @@ from libc.string cimport memcmp
 
 from dengine._core.base.fields cimport order_of
 from dengine._core.base.interfaces cimport Item
+from dengine._core.base.native cimport PyGC_Disable, PyGC_Enable, prefetch
 from dengine._core.calls.engine cimport EngineBase
 from dengine._core.calls.machines cimport NumberCall
 from dengine._core.store.command cimport COMPACT, encode_compact
@@ -18,16 +19,6 @@ from dengine._core.store.scan cimport Scan, row_of
 from dengine._core.store.state cimport CompactRefusal
 
 from dengine.errors import CompactedError
-
-cdef extern from "Python.h":
-    int PyGC_Disable()
-    int PyGC_Enable()
-
-cdef extern from *:
-    """
-    #define prefetch_address(at) __builtin_prefetch((const void *)(at))
-    """
-    void prefetch "prefetch_address"(uintptr_t address) noexcept nogil
 
 cdef enum:
     STEP = 4096                 # changes or keys that one call passes over: about a millisecond
@@ -188,8 +179,8 @@ cdef class Rewind:
                 break
             self.at.offset += e.size
             ahead = <uintptr_t>e + PREFETCH_EDITS * e.size      # neighbours often have equal sizes
-            prefetch(ahead)
-            prefetch(ahead + sizeof(Edit))                      # its key
+            prefetch(<void *>ahead)
+            prefetch(<void *>(ahead + sizeof(Edit)))            # its key
             if compare(e, low) < 0 or high is not None and compare(e, high) >= 0:
                 continue
             self.added += (e.value_size >= 0) - (e.before_size >= 0)

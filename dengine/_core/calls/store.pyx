@@ -13,6 +13,7 @@ from posix.unistd cimport usleep
 
 from dengine._core.base.interfaces cimport (CONFLICT, DISK_FIRST, OK, STOPPED, Item, Outcome,
                                             unlikely)
+from dengine._core.base.native cimport PyThread_get_thread_ident
 from dengine._core.calls.arguments cimport check_read, microseconds
 from dengine._core.calls.writes cimport check_fork
 from dengine._core.store.command cimport DELETE, DELETE_IF, PUT, TXN, encode_put, only_deletes, text
@@ -38,9 +39,6 @@ cdef extern from "system.h" nogil:
 
 cdef extern from "<sched.h>" nogil:
     int sched_yield()
-
-cdef extern from "Python.h":
-    unsigned long PyThread_get_thread_ident()
 
 cdef enum:
     WAIT_US = 100000            # longest sleep between checks for signals such as Ctrl-C

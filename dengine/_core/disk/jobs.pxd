@@ -21,14 +21,6 @@ cdef enum:
 cdef extern from "<errno.h>" nogil:
     enum: ENOTRECOVERABLE
 
-cdef extern from "native.h" nogil:
-    uint64_t load_acquire(const uint64_t *at)
-    void store_release(uint64_t *at, uint64_t x)
-    int32_t add_acq_rel(int32_t *at, int32_t x)
-    void fence_full()
-    void copy_release(void *to, const void *from_, uint64_t n)
-    void copy_acquire(void *to, const void *from_, uint64_t n)
-
 cdef extern from "<pthread.h>" nogil:
     ctypedef struct pthread_mutex_t:
         pass

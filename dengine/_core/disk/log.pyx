@@ -15,10 +15,10 @@ from dengine._core.base.interfaces cimport (DISK_FIRST, JOB_SYNC, JOB_WRITE, MEM
                                             SPACE_SPENT, iovec, likely, unlikely)
 from dengine._core.base.invariant cimport invariant
 from dengine._core.base.memory cimport grown
+from dengine._core.base.native cimport load_acquire, store_release
 from dengine._core.base.stopwatch cimport coarse_us
 from dengine._core.disk.jobs cimport (ENOTRECOVERABLE, SEGMENT_DATA, hides_truncation, is_disk_full,
-                                      is_truncated, load_acquire, publish, refresh_mark,
-                                      store_release, write_all)
+                                      is_truncated, publish, refresh_mark, write_all)
 from dengine._core.disk.record cimport ENTRY_CONFIG, ENTRY_NOOP, Record, record_encode
 from dengine._core.disk.recovery cimport remove_stale, repair
 from dengine._core.disk.segments cimport header_encode, measure, offset_of, segment_add_record

@@ -8,9 +8,9 @@ from libc.string cimport memcpy, memset, strerror, strlen
 from dengine._core.base.interfaces cimport (CLAIM_TAKEN, CLAIM_WRITING, JOB_CREATE, JOB_EXTEND,
                                             JOB_RENAME, JOB_ZEROS, PAGE, unlikely)
 from dengine._core.base.invariant cimport invariant
+from dengine._core.base.native cimport add_acq_rel
 from dengine._core.disk.budget cimport SEGMENT_FIRST
-from dengine._core.disk.jobs cimport (SEGMENT_DATA, add_acq_rel, pthread_mutex_destroy,
-                                      pthread_mutex_init, run)
+from dengine._core.disk.jobs cimport SEGMENT_DATA, pthread_mutex_destroy, pthread_mutex_init, run
 
 from os import fsdecode
 

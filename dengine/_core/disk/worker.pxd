@@ -6,7 +6,8 @@
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport Io, Job
-from dengine._core.disk.jobs cimport SyncState, load_acquire, pthread_mutex_t
+from dengine._core.base.native cimport load_acquire
+from dengine._core.disk.jobs cimport SyncState, pthread_mutex_t
 
 cdef enum:
     JOBS = 64                   # capacity of the ring

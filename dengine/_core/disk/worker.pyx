@@ -7,9 +7,9 @@ from posix.time cimport clock_gettime, timespec
 from posix.unistd cimport write
 
 from dengine._core.base.interfaces cimport JOB_FREE, JOB_REMOVE, unlikely
-from dengine._core.disk.jobs cimport (fence_full, load_acquire, pthread_mutex_destroy,
-                                      pthread_mutex_init, pthread_mutex_lock, pthread_mutex_unlock,
-                                      refresh_mark, run, store_release)
+from dengine._core.base.native cimport fence_full, load_acquire, store_release
+from dengine._core.disk.jobs cimport (pthread_mutex_destroy, pthread_mutex_init, pthread_mutex_lock,
+                                      pthread_mutex_unlock, refresh_mark, run)
 
 from dengine.errors import InvariantError, StorageError
 

@@ -2,8 +2,8 @@
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport CACHE_INTACT
+from dengine._core.base.native cimport PyThread_get_thread_ident, load_acquire
 from dengine._core.disk.hard_state cimport rivals_in
-from dengine._core.disk.jobs cimport load_acquire
 from dengine._core.disk.worker cimport Worker
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
@@ -12,9 +12,6 @@ from dengine._core.raft.quorum cimport stays_voter
 from dengine._core.raft.raft cimport Raft
 
 from dengine.errors import ClosedError, InvariantError, RequestError, StorageError, UnavailableError
-
-cdef extern from "Python.h":
-    unsigned long PyThread_get_thread_ident()
 
 cdef enum:
     WAIT_US = 100000            # how long to wait for a worker before checking again

@@ -4,13 +4,14 @@ from libc.string cimport memset
 
 from dengine._core.base.interfaces cimport (EVENTUAL, LEASE, LINEARIZABLE, NOT_PROPOSED, NO_SPACE,
                                             OVERLOADED, UNAVAILABLE, UNKNOWN, unlikely)
+from dengine._core.base.native cimport store_release
 from dengine._core.raft.members cimport slot_in
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.quorum cimport slot_of
 from dengine._core.raft.wire cimport Outbox
 from dengine._core.store.clock cimport TICK_US, Clock
 from dengine._core.store.leases cimport Leases, next_deadline_ms
-from dengine._core.store.published cimport Roots, end_write, store_release
+from dengine._core.store.published cimport Roots, end_write
 from dengine._core.store.tree cimport heap_end
 from dengine._core.store.versions cimport LIVE_VERSION
 

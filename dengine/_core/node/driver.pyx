@@ -13,9 +13,11 @@ from dengine._core.base.interfaces cimport (DISK_FIRST, JOB_META, JOB_READ, JOB_
                                             NO_SPACE, PAGE, SPACE_AMPLE, SPACE_NONE, SPACE_RESERVE,
                                             STOPPED, DiskSpace, Link, likely, unlikely)
 from dengine._core.base.invariant cimport invariant
+from dengine._core.base.native cimport (PyGC_Disable, PyGC_Enable, PyThread_get_thread_ident,
+                                        load_acquire, store_release)
 from dengine._core.base.stopwatch cimport start_stopwatch, stop_stopwatch
 from dengine._core.disk.budget cimport is_due
-from dengine._core.disk.jobs cimport ENOTRECOVERABLE, fail, load_acquire, store_release
+from dengine._core.disk.jobs cimport ENOTRECOVERABLE, fail
 from dengine._core.disk.preallocation cimport FULL_RETRY_US, is_shortage
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, ENTRY_SWITCH5,
                                         Record, records_check)
@@ -37,11 +39,6 @@ from dengine._core.store.state cimport ReplicatedState
 from dengine._core.store.versions cimport LIVE_VERSION
 
 from dengine.errors import Error, InvariantError, LockedError, StorageError, out_of_memory
-
-cdef extern from "Python.h":
-    int PyGC_Disable()
-    int PyGC_Enable()
-    unsigned long PyThread_get_thread_ident()
 
 cdef enum:
     PIECES = 8                  # maximum borrowed buffers in one append frame

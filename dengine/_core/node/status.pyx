@@ -3,7 +3,7 @@ from libc.stdint cimport int64_t, uint64_t
 
 from dengine._core.base.histogram cimport Histogram, histogram_to_dict
 from dengine._core.base.interfaces cimport MEM_FIRST
-from dengine._core.disk.jobs cimport copy_acquire, load_acquire
+from dengine._core.base.native cimport copy_acquire, load_acquire
 from dengine._core.disk.preallocation cimport Segment
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver

@@ -12,18 +12,16 @@ from posix.stat cimport fstat, struct_stat
 from dengine._core.base.clock cimport now_us
 from dengine._core.base.fields cimport order_of
 from dengine._core.base.interfaces cimport EVENTUAL, MAX_KEY, MAX_VALUE, Item, likely, unlikely
+from dengine._core.base.native cimport load_acquire, prefetch_all
 from dengine._core.store.kv cimport (BUCKET_SLOTS, DIRECTORY_BITS, MAX_VALUES_BYTES, Bucket, Slot,
                                      hash_of)
-from dengine._core.store.published cimport PIN_SLOTS, begin_read, copy_once, end_read, load_acquire
+from dengine._core.store.published cimport PIN_SLOTS, begin_read, copy_once, end_read
 from dengine._core.store.scan cimport ENTRIES, KEYS, VALUES, after, lower_of
 from dengine._core.store.tree cimport DEPTH, FANOUT, MAX_COMMON, Node, narrow
 
 import os
 
 from dengine._model.types import PAGE_BYTES
-
-cdef extern from "native.h" nogil:
-    void prefetch_all(const void *at, size_t n)
 
 cdef extern from "system.h" nogil:
     int MADV_DONTDUMP, MADV_REMOVE

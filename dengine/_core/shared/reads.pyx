@@ -8,10 +8,11 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from dengine._core.base.interfaces cimport Item
+from dengine._core.base.native cimport store_release
 from dengine._core.calls.leases cimport item_of
 from dengine._core.node.driver cimport Driver
 from dengine._core.store.kv cimport Pin
-from dengine._core.store.published cimport PIN_SLOTS, Table, store_release
+from dengine._core.store.published cimport PIN_SLOTS, Table
 from dengine._core.store.scan cimport KEYS, PAIRS, VALUES, Scan, scan_of
 from dengine._core.store.tree cimport heap_end
 

@@ -6,9 +6,9 @@ from libc.string cimport memcpy
 
 from dengine._core.base.clock cimport now_us
 from dengine._core.base.interfaces cimport CONFLICT, OK, unlikely
+from dengine._core.base.native cimport load_acquire
 from dengine._core.shared.link cimport body_of
 from dengine._core.shared.wire cimport CALL, READ, RequestHead, SessionFields
-from dengine._core.store.published cimport load_acquire
 
 import os
 

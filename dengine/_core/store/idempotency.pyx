@@ -7,10 +7,7 @@ from libc.string cimport memcpy, memset
 from posix.mman cimport MAP_ANON, MAP_FAILED, MAP_PRIVATE, PROT_READ, PROT_WRITE, mmap, munmap
 
 from dengine._core.base.memory cimport release_reserve
-
-cdef extern from "native.h" nogil:
-    int32_t add_relaxed(int32_t *at, int32_t x)
-    int32_t add_acq_rel(int32_t *at, int32_t x)
+from dengine._core.base.native cimport add_acq_rel, add_relaxed
 
 cdef enum:
     MIN_SLOTS = 8                       # size of a new index table

@@ -10,6 +10,7 @@ from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcmp, memcpy, memmove, memset
 
 from dengine._core.base.interfaces cimport MAX_KEY, MAX_VALUE, unlikely
+from dengine._core.base.native cimport prefetch, prefetch_all
 from dengine._core.store.published cimport withdraw
 from dengine._core.store.scan cimport PAIRS, Scan, scan_of
 from dengine._core.store.tree cimport (Cursor, allocate, item_bytes, item_drop, item_new, refs_of,
@@ -18,10 +19,6 @@ from dengine._core.store.tree cimport (Cursor, allocate, item_bytes, item_drop, 
 
 from dengine._model.outcomes import values_too_large
 from dengine.errors import TooLargeError, out_of_memory
-
-cdef extern from "native.h" nogil:
-    void prefetch(const void *at)
-    void prefetch_all(const void *at, size_t n)
 
 cdef enum:
     GROUP = 32                  # keys whose cache misses overlap in `values`

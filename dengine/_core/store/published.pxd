@@ -31,10 +31,6 @@
 # - Layouts differ. Such a reader takes only `applied` and `revision` from this page.
 from libc.stdint cimport uint64_t
 
-cdef extern from "native.h" nogil:
-    uint64_t load_acquire(const uint64_t *at)
-    void store_release(uint64_t *at, uint64_t x)
-
 cdef extern from "seqlock.h" nogil:
     void begin_write(uint64_t *sequence)
     void end_write(uint64_t *sequence)

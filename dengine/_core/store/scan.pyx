@@ -4,14 +4,12 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from libc.stdint cimport SIZE_MAX, uint32_t
 from libc.string cimport memcmp, memcpy
 
+from dengine._core.base.native cimport prefetch_all
 from dengine._core.base.sizes cimport SMALL
 from dengine._core.store.leases cimport (LOCK_ID_DIGITS, LOCK_SEPARATOR, LOCK_SEPARATOR_BYTES,
                                          LOCK_SUFFIX_BYTES)
 from dengine._core.store.tree cimport (tree_drop, tree_hold, tree_next, tree_previous, tree_seek,
                                        tree_seek_below)
-
-cdef extern from "native.h" nogil:
-    void prefetch_all(const void *at, size_t n)
 
 cdef enum:
     AHEAD = 6                           # items between a prefetch and its use

@@ -10,6 +10,7 @@ from dengine._core.base.interfaces cimport (CONFLICT, KEYS_FULL, LEASE_GONE, LOC
                                             MISMATCH, MISSING, OK, RECORD_HEADER, Item, Waiter,
                                             unlikely)
 from dengine._core.base.invariant cimport invariant
+from dengine._core.base.native cimport prefetch_all
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, ENTRY_RENEWAL,
                                         ENTRY_TICK, Record, is_switch)
 from dengine._core.store.clients cimport ClientSession
@@ -31,9 +32,6 @@ from dengine._core.store.versions cimport (EXTENDED_OPS_VERSION, FIRST_VERSION,
                                            SETTLED_COMMANDS_VERSION)
 
 from dengine.errors import FormatError, InvariantError
-
-cdef extern from "native.h" nogil:
-    void prefetch_all(const void *at, size_t n)
 
 cdef enum:
     PREFETCH_DISTANCE = 16                  # entries between a prefetch and the use of its data

@@ -9,6 +9,7 @@ from libc.string cimport memcmp, memcpy, memmove, memset
 from dengine._core.base.fields cimport order_of
 from dengine._core.base.interfaces cimport unlikely
 from dengine._core.base.memory cimport release_reserve
+from dengine._core.base.native cimport add_acq_rel, add_relaxed, load_acquire, prefetch_all
 
 cdef extern from "slabs.h" nogil:
     void *slab_alloc(size_t n)
@@ -33,12 +34,6 @@ cdef extern from * nogil:
     #endif
     """
     void malloc_trim(size_t keep)
-
-cdef extern from "native.h" nogil:
-    int32_t add_relaxed(int32_t *at, int32_t x)
-    int32_t add_acq_rel(int32_t *at, int32_t x)
-    void prefetch_all(const void *at, size_t n)
-    uint64_t load_acquire(const uint64_t *at)
 
 cdef extern from "system.h":
     uint64_t be64toh(uint64_t x) noexcept nogil

@@ -8,6 +8,7 @@ from libc.string cimport memcmp, memcpy, memset
 from dengine._core.base.fields cimport order_of, read_from
 from dengine._core.base.interfaces cimport (CONFLICT, LEASE_GONE, LOCK_KEY, MAX_KEY, NO_NUMBER, OK,
                                             TOO_MUCH, Item, unlikely)
+from dengine._core.base.native cimport PyGC_Disable, PyGC_Enable
 from dengine._core.base.sizes cimport TINY
 from dengine._core.store.command cimport COMMAND_HEADER, DELETE, PUT, TXN, command_decode
 from dengine._core.store.leases cimport is_lock_key
@@ -23,10 +24,6 @@ from dengine._core.store.txn_codec cimport (ADD, CLEAR, COUNT, CREATED, EQUAL, G
 
 from dengine._model.outcomes import failure
 from dengine.errors import InvariantError
-
-cdef extern from "Python.h":
-    int PyGC_Disable()
-    int PyGC_Enable()
 
 MAX_READ_KEYS = MAX_SCANNED_KEYS
 MAX_READ_BYTES = V3_RESULT_BYTES

@@ -12,15 +12,12 @@ from libc.string cimport memcmp
 
 from dengine._core.base.fields cimport order_of
 from dengine._core.base.interfaces cimport unlikely
+from dengine._core.base.native cimport PyGC_Disable, PyGC_Enable
 from dengine._core.store.history cimport History, row_after, row_before, value_after, value_before
 from dengine._core.store.scan cimport after, lower_of
 
 from dengine._model.types import Change, Event
 from dengine.errors import CompactedError, RequestError
-
-cdef extern from "Python.h":
-    int PyGC_Disable()
-    int PyGC_Enable()
 
 
 cdef class Watcher:

@@ -10,7 +10,8 @@ from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset
 
 from dengine._core.base.interfaces cimport JOB_SYNC, JOB_WRITE, Io, Item, Job, Position, iovec
-from dengine._core.disk.jobs cimport SyncState, load_acquire, publish, store_release
+from dengine._core.base.native cimport load_acquire, store_release
+from dengine._core.disk.jobs cimport SyncState, publish
 from dengine._core.disk.worker cimport JOBS, Ring, Worker, pthread_t
 from dengine._core.store.kv cimport KV, Pin
 from dengine._core.store.tree cimport (Cursor, Node, item_drop, item_hold, tree_drop, tree_hold,

@@ -13,8 +13,9 @@ from dengine._core.base.interfaces cimport (CLAIM_WRITING, JOB_META, JOB_SYNC, J
                                             PAGE, Io, Job)
 from dengine._core.base.fields cimport padded
 from dengine._core.base.kernel cimport kernel
+from dengine._core.base.native cimport load_acquire
 from dengine._core.disk.hard_state cimport Meta
-from dengine._core.disk.jobs cimport SyncState, persist_failure, load_acquire, refresh_mark
+from dengine._core.disk.jobs cimport SyncState, persist_failure, refresh_mark
 from dengine._core.disk.log cimport Log, has_file_for
 from dengine._core.disk.record cimport Record
 from dengine._core.disk.recovery cimport Base, RecoveredLog, recover
