@@ -215,6 +215,11 @@ cdef class Work:
 
 
 # ---------------------------------------------------------------- interface 4: the kernel
+cdef extern from "<fcntl.h>" nogil:     # the flags of Io.open
+    int O_ACCMODE, O_RDONLY, O_WRONLY, O_RDWR
+    int O_CLOEXEC, O_CREAT, O_EXCL, O_NOFOLLOW, O_NONBLOCK, O_TRUNC
+
+
 cdef enum MapMode:              # the setting log.mmap
     MAP_NEVER = 0
     MAP_AUTO = 1                # on file systems that write in place and keep mappings coherent

@@ -5,7 +5,8 @@ from libc.string cimport memcmp, memcpy, memset, strerror
 
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fault cimport FORMAT
-from dengine._core.base.interfaces cimport CACHE_INTACT, CACHE_LOST, CACHE_UNTRACKED, iovec
+from dengine._core.base.interfaces cimport (CACHE_INTACT, CACHE_LOST, CACHE_UNTRACKED, O_CLOEXEC,
+                                            O_CREAT, O_EXCL, O_NOFOLLOW, O_RDWR, iovec)
 from dengine._core.base.invariant cimport invariant
 from dengine._core.disk.jobs cimport is_disk_full, write_all
 
@@ -13,9 +14,6 @@ from os import fsdecode
 
 from dengine._system.backend import PORTABLE
 from dengine.errors import CorruptionError, FormatError, StorageError
-
-cdef extern from "<fcntl.h>" nogil:
-    int O_RDWR, O_CREAT, O_EXCL, O_CLOEXEC, O_NOFOLLOW
 
 cdef enum:
     CRC_FROM = 16

@@ -8,12 +8,10 @@ from dengine._core.base.histogram cimport count_shared
 from dengine._core.base.interfaces cimport (CACHE_LOST, CLAIM_TAKEN, CLAIM_WRITING, JOB_CREATE,
                                             JOB_EXTEND, JOB_FREE, JOB_META, JOB_READ, JOB_REMOVE,
                                             JOB_RENAME, JOB_SYNC, JOB_UNMAP, JOB_WRITE, JOB_ZEROS,
-                                            PAGE, Mapping)
+                                            O_CLOEXEC, O_CREAT, O_NOFOLLOW, O_RDWR, O_TRUNC,
+                                            O_WRONLY, PAGE, Mapping)
 from dengine._core.base.native cimport (add_acq_rel, copy_acquire, copy_release, load_acquire,
                                         store_release)
-
-cdef extern from "<fcntl.h>" nogil:
-    int O_WRONLY, O_RDWR, O_CREAT, O_TRUNC, O_CLOEXEC, O_NOFOLLOW
 
 cdef enum:
     MARK_MAGIC = 0x6B72616D     # "mark"

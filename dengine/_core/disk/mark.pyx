@@ -7,11 +7,8 @@ from os import fsencode
 from libc.errno cimport ENOENT
 from libc.stdint cimport uint64_t
 
-from dengine._core.base.interfaces cimport Io, iovec
+from dengine._core.base.interfaces cimport O_CLOEXEC, O_NOFOLLOW, O_RDONLY, O_RDWR, Io, iovec
 from dengine._core.base.kernel cimport kernel_at
-
-cdef extern from "<fcntl.h>" nogil:
-    int O_RDONLY, O_RDWR, O_CLOEXEC, O_NOFOLLOW
 
 
 cdef class Mark:

@@ -6,7 +6,8 @@ from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset, strerror, strlen
 
 from dengine._core.base.interfaces cimport (CLAIM_TAKEN, CLAIM_WRITING, JOB_CREATE, JOB_EXTEND,
-                                            JOB_RENAME, JOB_ZEROS, PAGE, unlikely)
+                                            JOB_RENAME, JOB_ZEROS, O_CLOEXEC, O_NOFOLLOW, O_RDWR,
+                                            PAGE, unlikely)
 from dengine._core.base.invariant cimport invariant
 from dengine._core.base.native cimport add_acq_rel
 from dengine._core.disk.budget cimport SEGMENT_FIRST
@@ -20,9 +21,6 @@ cdef enum:
     RESERVE_MIN = 128 << 10     # minimum size of the reserve, in bytes
     RESERVE = 4 << 20           # maximum size of the reserve
     OVERDRAFT = 256 << 10       # size of a segment beyond the budget, unless a record needs more
-
-cdef extern from "<fcntl.h>" nogil:
-    int O_RDWR, O_CLOEXEC, O_NOFOLLOW
 
 cdef enum:
     EARLY = 16                  # create the next segment when the active one is 1/16 full

@@ -13,7 +13,8 @@ from libc.string cimport memcmp, memset
 
 from dengine._core.base.fault cimport FAILPOINT, FORMAT
 from dengine._core.base.fields cimport padded
-from dengine._core.base.interfaces cimport MAX_RECORD, PAGE, Io, iovec
+from dengine._core.base.interfaces cimport (MAX_RECORD, O_CLOEXEC, O_NOFOLLOW, O_RDWR, PAGE, Io,
+                                            iovec)
 from dengine._core.base.invariant cimport invariant
 from dengine._core.base.memory cimport grown
 from dengine._core.disk.jobs cimport SEGMENT_DATA, mark_decode, persist_failure, write_all
@@ -26,9 +27,6 @@ from dengine._core.disk.segments cimport (HEADER_BLANK, HEADER_NEWER, SEGMENT_FO
 
 from dengine._core.disk.preallocation import segment_name
 from dengine.errors import FormatError
-
-cdef extern from "<fcntl.h>" nogil:
-    int O_RDWR, O_CLOEXEC, O_NOFOLLOW
 
 cdef enum:
     WINDOW = 1 << 20            # bytes read at once, or one record that is larger

@@ -5,7 +5,8 @@ from libc.string cimport memset, strerror
 from dengine._core.base cimport fields
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fields cimport NEWER_FORMAT, padded
-from dengine._core.base.interfaces cimport MAX_RECORD, PAGE as PAGE_BYTES, RECORD_HEADER, Position
+from dengine._core.base.interfaces cimport (MAX_RECORD, O_CLOEXEC, O_NOFOLLOW, O_NONBLOCK, O_RDONLY,
+                                            PAGE as PAGE_BYTES, RECORD_HEADER, Position)
 from dengine._core.base.kernel cimport kernel
 from dengine._core.disk.hard_state cimport (EXTENSION_AT, FILE_ID_AT, MetaSlot, Refusal,
                                             refusal_in, rivals_in, slot_decode)
@@ -22,9 +23,6 @@ from dengine._core.store.command cimport (BATCH, COMPACT, GRANT, LOCK, MACHINE_C
 from dengine._core.store.versions cimport LIVE_VERSION
 
 from os import fsdecode
-
-cdef extern from "<fcntl.h>" nogil:
-    int O_RDONLY, O_CLOEXEC, O_NOFOLLOW, O_NONBLOCK
 
 cdef enum:
     WINDOW = 4 << 20            # bytes read at once, or one record that is larger

@@ -3,7 +3,7 @@ from libc.errno cimport EROFS
 from libc.stdint cimport int64_t, uint64_t
 from libc.string cimport memset
 
-from dengine._core.base.interfaces cimport Io, iovec
+from dengine._core.base.interfaces cimport O_ACCMODE, O_CREAT, O_RDONLY, Io, iovec
 from dengine._core.base.kernel cimport kernel, kernel_at
 from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.log cimport Log
@@ -15,9 +15,6 @@ from dengine._core.snapshot.file cimport TOKENS, SnapshotHeader, SnapshotWriter
 from dengine._core.snapshot.metadata cimport engine_encode
 
 from os import fsencode
-
-cdef extern from "<fcntl.h>" nogil:
-    int O_ACCMODE, O_CREAT, O_RDONLY
 
 
 cdef class ReadOnlyIo:

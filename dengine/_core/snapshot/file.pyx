@@ -16,7 +16,8 @@ from libc.string cimport memcmp, memcpy, memset, strerror
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fault cimport FAILPOINT, FORMAT
 from dengine._core.base.fields cimport Reader, read_from
-from dengine._core.base.interfaces cimport MAX_KEY, PAGE, iovec, unlikely
+from dengine._core.base.interfaces cimport (MAX_KEY, O_CLOEXEC, O_CREAT, O_EXCL, O_NOFOLLOW,
+                                            O_RDONLY, O_WRONLY, PAGE, iovec, unlikely)
 from dengine._core.base.invariant cimport invariant
 from dengine._core.base.memory cimport grown
 from dengine._core.disk.jobs cimport write_all
@@ -27,9 +28,6 @@ from dengine._core.store.idempotency cimport CachedResult
 from dengine._core.store.tree cimport tree_drop, tree_hold, tree_seek
 
 from dengine.errors import CorruptionError, FormatError, InvariantError, StorageError
-
-cdef extern from "<fcntl.h>" nogil:
-    int O_RDONLY, O_WRONLY, O_CREAT, O_EXCL, O_CLOEXEC, O_NOFOLLOW
 
 cdef enum:
     HEADER_CRC_FROM = 16

@@ -5,7 +5,8 @@ from libc.stdlib cimport malloc
 from libc.string cimport memcpy, memset, strerror
 
 from dengine._core.base.fault cimport FAILPOINT
-from dengine._core.base.interfaces cimport JOB_READ, JOB_SYNC, JOB_WRITE, PAGE
+from dengine._core.base.interfaces cimport (JOB_READ, JOB_SYNC, JOB_WRITE, O_CLOEXEC, O_CREAT,
+                                            O_NOFOLLOW, O_RDONLY, O_RDWR, O_TRUNC, PAGE)
 from dengine._core.base.invariant cimport invariant
 from dengine._core.raft.wire cimport PIECE
 from dengine._core.snapshot.file cimport SNAPSHOT_RETRY_US, SNAPSHOT_SYNC, SnapshotHeader
@@ -27,9 +28,6 @@ cdef enum:
 
 PART = ".part"                  # suffix of a partially received snapshot
 PART_NAME = re.compile(r"[0-9a-f]{16}\.snap\.part")
-
-cdef extern from "<fcntl.h>" nogil:
-    int O_RDONLY, O_RDWR, O_CREAT, O_TRUNC, O_CLOEXEC, O_NOFOLLOW
 
 cdef enum:
     MODE = 0o600
