@@ -1,6 +1,6 @@
 """Encodes and decodes commands, and enforces key and value size limits. See command.pxd."""
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.string cimport memcpy, memset
+from libc.string cimport memcpy
 
 from dengine._core.base.fields cimport (NEWER_FORMAT, Reader, Writer, put_bytes, put_u32, put_u64,
                                         put_u8, read_from, take_u32, take_u64, take_u8)
@@ -204,13 +204,14 @@ cdef bint only_deletes(const char *p, size_t n, bint reads) noexcept nogil:
     return True
 
 
-cdef inline bytes new_command(size_t n, Writer *w):
-    """Allocate a command of `n` bytes with a zeroed header, and point `w` at its start."""
-    cdef bytes out = PyBytes_FromStringAndSize(NULL, n)
-    w.at = <uint8_t *>PyBytes_AS_STRING(out)
+cdef inline bytes new_command(uint8_t op, size_t n, Writer *w):
+    """Allocate a command with `n` bytes of fields, write its header, and point `w` after that."""
+    cdef bytes out = PyBytes_FromStringAndSize(NULL, COMMAND_HEADER + n)
+    cdef CommandHeader *h = <CommandHeader *>PyBytes_AS_STRING(out)
+    h[0] = CommandHeader(op, 0, 0, 0)
+    w.at = <uint8_t *>(h + 1)
     w.end = w.at + n
     w.bad = False
-    memset(w.at, 0, COMMAND_HEADER)
     return out
 
 
@@ -243,10 +244,8 @@ cdef inline bytes encode(uint8_t op, uint8_t compare, uint64_t revision, bytes k
     check_size(k, v)
     cdef bint conditional = op >= PUT_IF
     cdef Writer w
-    cdef bytes out = new_command(COMMAND_HEADER + (9 if conditional else 0) + 4 + k
-                                 + (12 + v if puts else 0), &w)
-    w.at[0] = op
-    w.at += COMMAND_HEADER
+    cdef bytes out = new_command(op, (9 if conditional else 0) + 4 + k + (12 + v if puts else 0),
+                                 &w)
     if conditional:
         put_u8(&w, compare)
         put_u64(&w, revision)
@@ -301,9 +300,7 @@ cdef bytes encode_grant(uint64_t lease, uint64_t ttl_ms):
     if lease != 0 and not is_valid_custom_id(lease):
         raise RequestError(f"lease ID {lease} is reserved for generated IDs or is not below 2**63; "
                            "choose another ID or omit it")
-    cdef bytes out = new_command(COMMAND_HEADER + 24, &w)
-    w.at[0] = GRANT
-    w.at += COMMAND_HEADER
+    cdef bytes out = new_command(GRANT, 24, &w)
     put_u64(&w, lease)
     put_u64(&w, ttl_ms)
     put_u64(&w, 0)
@@ -318,9 +315,7 @@ cdef bytes encode_lock(uint64_t lease, uint64_t ttl_ms, bytes key, bytes value):
     cdef size_t k = PyBytes_GET_SIZE(key), v = PyBytes_GET_SIZE(value)
     cdef Writer w
     check_size(k, v)
-    cdef bytes out = new_command(COMMAND_HEADER + 32 + k + v, &w)
-    w.at[0] = LOCK
-    w.at += COMMAND_HEADER
+    cdef bytes out = new_command(LOCK, 32 + k + v, &w)
     put_u64(&w, lease)
     put_u64(&w, ttl_ms)
     put_u32(&w, <uint32_t>k)
@@ -342,9 +337,7 @@ cdef bytes encode_machine_command(bytes payload):
     if n > MAX_ARGUMENTS + 8:   # and the number in its header
         raise TooLargeError(f"the command's arguments are too large: {n} bytes, the limit is "
                             f"{MAX_ARGUMENTS}; split them across several commands")
-    out = new_command(COMMAND_HEADER + 4 + n, &w)
-    w.at[0] = MACHINE_COMMAND
-    w.at += COMMAND_HEADER
+    out = new_command(MACHINE_COMMAND, 4 + n, &w)
     put_u32(&w, <uint32_t>n)
     put_bytes(&w, PyBytes_AS_STRING(payload), n)
     return out
@@ -358,9 +351,7 @@ cdef bytes encode_token(uint8_t mode, bytes name, bytes record):
         raise TooLargeError(f"a token may have a name of 1 to {MAX_NAME} bytes and up to "
                             f"{MAX_TOKEN} bytes of permissions, not {k} and {n}; use a shorter "
                             "name or fewer prefixes")
-    out = new_command(COMMAND_HEADER + 9 + k + n, &w)
-    w.at[0] = TOKEN
-    w.at += COMMAND_HEADER
+    out = new_command(TOKEN, 9 + k + n, &w)
     put_u8(&w, mode)
     put_u32(&w, <uint32_t>k)
     put_bytes(&w, PyBytes_AS_STRING(name), k)
@@ -371,9 +362,7 @@ cdef bytes encode_token(uint8_t mode, bytes name, bytes record):
 
 cdef bytes encode_number(uint8_t op, uint64_t number):
     cdef Writer w
-    cdef bytes out = new_command(COMMAND_HEADER + 8, &w)
-    w.at[0] = op
-    w.at += COMMAND_HEADER
+    cdef bytes out = new_command(op, 8, &w)
     put_u64(&w, number)
     return out
 
@@ -388,9 +377,7 @@ cdef bytes encode_in_session(const char *command, size_t n, const char *session)
 
 cdef inline bytes with_key(const char *command, size_t n, const char *key, uint8_t flags):
     cdef Writer w
-    cdef bytes out = new_command(n + KEYED_BYTES, &w)
-    w.at[0] = command[0] | flags
-    w.at += COMMAND_HEADER
+    cdef bytes out = new_command(command[0] | flags, KEYED_BYTES + n - COMMAND_HEADER, &w)
     put_bytes(&w, key, KEYED_BYTES)
     put_bytes(&w, command + COMMAND_HEADER, n - COMMAND_HEADER)
     return out
@@ -398,9 +385,7 @@ cdef inline bytes with_key(const char *command, size_t n, const char *key, uint8
 
 cdef bytes encode_register(uint64_t node, uint64_t incarnation, uint64_t nonce):
     cdef Writer w
-    cdef bytes out = new_command(COMMAND_HEADER + 24, &w)
-    w.at[0] = REGISTER
-    w.at += COMMAND_HEADER
+    cdef bytes out = new_command(REGISTER, 24, &w)
     put_u64(&w, node)
     put_u64(&w, incarnation)
     put_u64(&w, nonce)
