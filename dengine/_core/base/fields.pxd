@@ -1,6 +1,6 @@
 # Bounds-checked reading and writing of little-endian, unpadded fields in a buffer.
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
-from libc.string cimport memcpy
+from libc.string cimport memcmp, memcpy
 
 cdef enum:
     NEWER_FORMAT = -2           # from decoders, which otherwise return 0, or -1 for malformed data
@@ -82,3 +82,9 @@ cdef inline size_t padded(size_t n) noexcept nogil:
 cdef inline int order_of(int64_t a, int64_t b) noexcept nogil:
     """Return -1, 0 or 1, as memcmp does for bytes."""
     return -1 if a < b else 1 if a > b else 0
+
+cdef inline int compare_bytes(const char *a, size_t a_size, const char *b,
+                              size_t b_size) noexcept nogil:
+    """Like memcmp, for keys or values of different sizes."""
+    cdef int order = memcmp(a, b, min(a_size, b_size))
+    return order if order else order_of(a_size, b_size)

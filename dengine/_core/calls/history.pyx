@@ -3,18 +3,17 @@
 A past state is reconstructed from the current items and this node's history (store/history).
 """
 cimport cython
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport SIZE_MAX, int64_t, uint64_t, uintptr_t
 from libc.stdlib cimport free, malloc, qsort
-from libc.string cimport memcmp
 
-from dengine._core.base.fields cimport order_of
+from dengine._core.base.fields cimport compare_bytes
 from dengine._core.base.interfaces cimport Item
 from dengine._core.base.native cimport PyGC_Disable, PyGC_Enable, prefetch
 from dengine._core.calls.engine cimport EngineBase
 from dengine._core.calls.machines cimport NumberCall
 from dengine._core.store.command cimport COMPACT, encode_compact
-from dengine._core.store.history cimport MAX_CHUNKS, Edit, History, Position, row_before
+from dengine._core.store.history cimport (MAX_CHUNKS, Edit, History, Position, compare_key,
+                                          row_before)
 from dengine._core.store.scan cimport Scan, row_of
 from dengine._core.store.state cimport CompactRefusal
 
@@ -181,26 +180,18 @@ cdef class Rewind:
             ahead = <uintptr_t>e + PREFETCH_EDITS * e.size      # neighbours often have equal sizes
             prefetch(<void *>ahead)
             prefetch(<void *>(ahead + sizeof(Edit)))            # its key
-            if compare(e, low) < 0 or high is not None and compare(e, high) >= 0:
+            if compare_key(e, low) < 0 or high is not None and compare_key(e, high) >= 0:
                 continue
             self.added += (e.value_size >= 0) - (e.before_size >= 0)
             if (e.before_size >= 0 and e.mod_revision <= self.revision and self.limit
-                    and (last is None or compare(e, last) < 0)):
+                    and (last is None or compare_key(e, last) < 0)):
                 edits[n] = e
                 n += 1
                 size += e.before_size
         return n
 
 
-cdef inline int compare(const Edit *e, bytes key) noexcept:
-    return compare_keys(e, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
-
-
 cdef int by_key(const void *one, const void *other) noexcept nogil:
-    cdef const Edit *e = (<const Edit **>other)[0]
-    return compare_keys((<const Edit **>one)[0], e.data, e.key_size)
-
-
-cdef inline int compare_keys(const Edit *e, const char *key, size_t size) noexcept nogil:
-    cdef int order = memcmp(e.data, key, min(size, <size_t>e.key_size))
-    return order if order != 0 else order_of(e.key_size, size)
+    cdef const Edit *a = (<const Edit **>one)[0]
+    cdef const Edit *b = (<const Edit **>other)[0]
+    return compare_bytes(a.data, a.key_size, b.data, b.key_size)

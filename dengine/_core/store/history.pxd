@@ -10,9 +10,11 @@
 #   bytes may exceed that by `extra_limit`, so that watchers can follow the largest values;
 # - chunk numbers are never reused, so a Position in an evicted chunk can be detected.
 cimport cython
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.ref cimport PyObject
 from libc.stdint cimport int32_t, uint32_t, uint64_t
 
+from dengine._core.base.fields cimport compare_bytes
 from dengine._core.base.interfaces cimport LARGE_COMMAND, Item
 
 cdef enum:
@@ -107,3 +109,7 @@ cdef inline const char *value_before(const Edit *e) noexcept nogil:
 
 cdef inline const char *value_after(const Edit *e) noexcept nogil:
     return e.data + e.key_size + max(e.before_size, 0)
+
+
+cdef inline int compare_key(const Edit *e, bytes key) noexcept:
+    return compare_bytes(e.data, e.key_size, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))

@@ -3,9 +3,9 @@ cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport int64_t, uint64_t
 from libc.stdio cimport snprintf
-from libc.string cimport memcmp, memcpy, memset
+from libc.string cimport memcpy, memset
 
-from dengine._core.base.fields cimport order_of, read_from
+from dengine._core.base.fields cimport compare_bytes, read_from
 from dengine._core.base.interfaces cimport (CONFLICT, LEASE_GONE, LOCK_KEY, MAX_KEY, NO_NUMBER, OK,
                                             TOO_MUCH, Item, unlikely)
 from dengine._core.base.native cimport PyGC_Disable, PyGC_Enable
@@ -502,11 +502,6 @@ cdef inline bint number_holds(const Comparison *c, uint64_t found) noexcept:
 cdef inline bint value_holds(const Comparison *c, const Item *item) noexcept:
     return satisfies(c.head.relation, compare_bytes(item.data + item.key_size, item.value_size,
                                                     c.value, c.head.value_size))
-
-
-cdef inline int compare_bytes(const char *a, size_t a_size, const char *b, size_t b_size) noexcept:
-    cdef int order = memcmp(a, b, min(a_size, b_size))
-    return order if order else order_of(a_size, b_size)
 
 
 cdef inline bint satisfies(int relation, int order) noexcept:

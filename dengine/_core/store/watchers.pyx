@@ -6,14 +6,13 @@ Any thread may use a watcher. The garbage collector is off while the filters cha
 is read, since a finalizer could end another watcher, or release the GIL to a thread that writes.
 """
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_GET_SIZE
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.ref cimport PyObject
-from libc.string cimport memcmp
 
-from dengine._core.base.fields cimport order_of
 from dengine._core.base.interfaces cimport unlikely
 from dengine._core.base.native cimport PyGC_Disable, PyGC_Enable
-from dengine._core.store.history cimport History, row_after, row_before, value_after, value_before
+from dengine._core.store.history cimport (History, compare_key, row_after, row_before, value_after,
+                                          value_before)
 from dengine._core.store.scan cimport after, lower_of
 
 from dengine._model.types import Change, Event
@@ -431,13 +430,6 @@ cdef size_t wake(list woken) except? 0:
 cdef bint matches(Filter filter, const Edit *e) noexcept:
     return compare_key(e, filter.low) >= 0 and (filter.high is None
                                                 or compare_key(e, filter.high) < 0)
-
-
-cdef int compare_key(const Edit *e, bytes key) noexcept:
-    """Compare the Edit's key with `key`, like memcmp."""
-    cdef size_t n = PyBytes_GET_SIZE(key)
-    cdef int c = memcmp(e.data, PyBytes_AS_STRING(key), min(n, <size_t>e.key_size))
-    return c if c != 0 else order_of(e.key_size, n)
 
 
 cdef bytes common_prefix(bytes low, bytes high):
