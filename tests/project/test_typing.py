@@ -26,6 +26,7 @@ INTERNAL = {
     "Mailbox",
     "Mailboxes",
     "AsyncCall",
+    "NumberCall",
     "PinCall",
     "TxnRead",
     "Failure",

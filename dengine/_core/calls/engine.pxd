@@ -63,9 +63,8 @@ cdef class ReadGroup(Waiter):
     cdef int read(self, list finished) except -1
 
 
-cdef class PinCall(AsyncCall):
-    # A multi-key read. It waits like a `get` with the same consistency and resolves to a Pin of the
-    # whole store, from which the caller reads.
+cdef class NumberCall(AsyncCall):
+    # A write that resolves to `Outcome.number` instead of the revision.
     pass
 
 

@@ -179,7 +179,16 @@ cdef class ReadGroup(Waiter):
         return 0
 
 
+cdef class NumberCall(AsyncCall):
+    cdef int done(self, const Outcome *outcome) except -1:
+        cdef Outcome result = outcome[0]
+        result.revision = result.number
+        return AsyncCall.done(self, &result)
+
+
 cdef class PinCall(AsyncCall):
+    """A multi-key read. It resolves to a Pin of the whole store, from which the caller reads."""
+
     cdef object read(self, KV kv):
         return kv.pin()
 

@@ -9,8 +9,7 @@ from libc.stdlib cimport free, malloc, qsort
 from dengine._core.base.fields cimport compare_bytes
 from dengine._core.base.interfaces cimport Item
 from dengine._core.base.native cimport PyGC_Disable, PyGC_Enable, prefetch
-from dengine._core.calls.engine cimport EngineBase
-from dengine._core.calls.machines cimport NumberCall
+from dengine._core.calls.engine cimport EngineBase, NumberCall
 from dengine._core.store.command cimport COMPACT, encode_compact
 from dengine._core.store.history cimport (MAX_CHUNKS, Edit, History, Position, compare_key,
                                           row_before)

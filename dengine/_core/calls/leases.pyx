@@ -8,7 +8,7 @@ from libc.string cimport memcpy
 
 from dengine._core.base.interfaces cimport CONFLICT, OK, RENEWAL, Item, Outcome
 from dengine._core.calls.arguments cimport check_read
-from dengine._core.calls.engine cimport AsyncCall, EngineBase, Failure
+from dengine._core.calls.engine cimport AsyncCall, EngineBase, Failure, NumberCall
 from dengine._core.calls.future cimport done_future
 from dengine._core.calls.store cimport Call, LocalStore
 from dengine._core.node.core cimport Core
@@ -120,16 +120,13 @@ cdef object lease_exists_error(uint64_t lease):
 
 
 # ------------------------------------------------------------------------------------- Engine
-cdef class GrantCall(AsyncCall):
+cdef class GrantCall(NumberCall):
     cdef uint64_t lease
 
     cdef int done(self, const Outcome *outcome) except -1:
-        cdef Outcome result = outcome[0]
-        if result.status == CONFLICT:
+        if outcome.status == CONFLICT:
             return self.mailbox.add(self.future, Failure(lease_exists_error(self.lease)))
-        if result.status == OK:
-            result.revision = result.number         # AsyncCall resolves a write to `revision`
-        return AsyncCall.done(self, &result)
+        return NumberCall.done(self, outcome)
 
 
 cdef class StateRead(AsyncCall):

@@ -1,7 +1,7 @@
 """Proposing commands for user-defined state machines, from Engine and Store.
 
 This module reports the number that a command gets in the log. The runner (dengine/_machines)
-executes it and reports its result.
+executes it and reports its result. store/machine_log.pxd describes the encoding.
 """
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport uint64_t
@@ -9,7 +9,7 @@ from libc.string cimport memcpy
 from posix.time cimport CLOCK_REALTIME, clock_gettime, timespec
 
 from dengine._core.base.interfaces cimport OK, Outcome, unlikely
-from dengine._core.calls.engine cimport AsyncCall, EngineBase
+from dengine._core.calls.engine cimport AsyncCall, EngineBase, NumberCall
 from dengine._core.calls.store cimport Call, LocalStore
 from dengine._core.node.driver cimport Driver
 from dengine._core.store.command cimport (MACHINE_COMMAND, encode_in_session, encode_keyed,
@@ -33,13 +33,6 @@ cdef class MachineCall(AsyncCall):
                 driver.on_commands()
             return 0
         return AsyncCall.done(self, outcome)
-
-
-cdef class NumberCall(AsyncCall):
-    cdef int done(self, const Outcome *outcome) except -1:
-        cdef Outcome result = outcome[0]
-        result.revision = result.number
-        return AsyncCall.done(self, &result)
 
 
 cdef class QuietCall(AsyncCall):

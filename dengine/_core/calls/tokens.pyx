@@ -1,7 +1,6 @@
 """Calls that change and list access tokens. dengine/_security/tokens.py interprets the records."""
 from dengine._core.base.interfaces cimport CONFLICT, MISSING
-from dengine._core.calls.engine cimport EngineBase
-from dengine._core.calls.machines cimport NumberCall
+from dengine._core.calls.engine cimport EngineBase, NumberCall
 from dengine._core.node.driver cimport Driver
 from dengine._core.store.command cimport TOKEN, encode_token
 from dengine._core.store.tokens cimport CREATE, REPLACE, SWAP, digest_of
