@@ -3,9 +3,10 @@ from typing import Self
 
 from dengine._core.calls.engine import EngineBase
 from dengine._core.calls.store import LocalStore
+from dengine._core.store.watchers import Watcher
 from dengine._model.types import Bytes, Event
 
-class ThreadWatcher:
+class ThreadWatcher(Watcher):
     """A blocking iterator over the changes of a store, with one `Event` per revision."""
 
     def __init__(
@@ -19,13 +20,6 @@ class ThreadWatcher:
         previous: bool,
         timeout: float | None,
     ) -> None: ...
-    @property
-    def revision(self) -> int:
-        """The revision up to which all events have been consumed.
-
-        An event counts as consumed once the next one is requested. A new watch with
-        `since=watch.revision` resumes without gaps or duplicates.
-        """
     def __iter__(self) -> Self: ...
     def __next__(self) -> Event:
         """Block until the next event, and return it.
@@ -36,7 +30,7 @@ class ThreadWatcher:
     def close(self) -> None:
         """End the watch, and wake any threads that are waiting on it."""
 
-class TaskWatcher:
+class TaskWatcher(Watcher):
     """A watcher for asyncio tasks of any event loop, advanced by calling `step`."""
 
     def __init__(
@@ -54,13 +48,6 @@ class TaskWatcher:
         0: a Change per key. 1: a Change with the previous value. 2: (key, before, after) for
         every change, where each side is None or a tuple (key, value, mod_revision,
         create_revision, version, lease).
-        """
-    @property
-    def revision(self) -> int:
-        """The revision up to which all events have been consumed.
-
-        An event counts as consumed once the next one is requested. A new watch with
-        `since=watch.revision` resumes without gaps or duplicates.
         """
     @property
     def closed(self) -> bool:

@@ -53,10 +53,6 @@ cdef class ThreadWatcher(Watcher):
         if self.is_ahead():                             # a Store has no leader to catch up with
             raise future_revision_error(self.done, store.core.kv.revision)
 
-    @property
-    def revision(self):
-        return self.consumed_revision()
-
     def close(self):
         self.end()
         self.wake()
@@ -123,10 +119,6 @@ cdef class TaskWatcher(Watcher):
                    bound(start), bound(end), detail, since)
         if engine.core.raft.announced > engine.core.raft.commit and not engine.core.raft.watched:
             engine.driver.resume()                  # to ask the leader for that commit
-
-    @property
-    def revision(self):
-        return self.consumed_revision()
 
     @property
     def closed(self):

@@ -59,7 +59,6 @@ cdef class Watcher:
     cdef int begin(self, Watchers registry, bytes key, bytes prefix, bytes start, bytes end,
                    uint8_t detail, object since) except -1
     cdef bint is_ahead(self) noexcept       # the node has not reached the start revision yet
-    cdef uint64_t consumed_revision(self) noexcept      # where a new watch would resume
     # Return the next event, or None if there is none yet. Must not be called while `is_ahead`.
     # Raises CompactedError.
     cdef object take(self)

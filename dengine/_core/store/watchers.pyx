@@ -69,7 +69,8 @@ cdef class Watcher:
     cdef bint is_ahead(self) noexcept:
         return self.done > self.registry.state.kv.revision
 
-    cdef uint64_t consumed_revision(self) noexcept:
+    @property
+    def revision(self):
         return max(self.done, self.registry.seen) if self.is_waiting else self.done
 
     cdef object take(self):
