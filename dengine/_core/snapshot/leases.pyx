@@ -43,5 +43,5 @@ cdef int64_t leases_load(const char *p, size_t n, uint64_t *last, Leases into) e
         if size != 0:
             single += 1
         if into is not None:
-            into.append(id, ttl, deadline, key, size)
+            into.add(id, ttl, deadline, key, size)
     return single

@@ -98,9 +98,9 @@ cdef class Leases:
     # creates a single-key lease.
     cdef uint64_t create(self, uint64_t id, uint64_t ttl_ms, uint64_t now_ms,
                          const char *key, uint32_t key_size) except 0
-    # Add a lease when loading a store. Its ID must be above all others.
-    cdef int append(self, uint64_t id, uint64_t ttl_ms, uint64_t deadline_ms,
-                    const char *key, uint32_t key_size) except -1
+    # Add a lease with an unused ID and a known deadline, as when loading a store.
+    cdef int add(self, uint64_t id, uint64_t ttl_ms, uint64_t deadline_ms,
+                 const char *key, uint32_t key_size) except -1
     # Restart the TTL. Return False if the lease does not exist.
     cdef bint renew(self, uint64_t id, uint64_t now_ms) except -1
     # Remove a lease that has no keys left.
@@ -123,8 +123,6 @@ cdef class Leases:
     cdef void *detach_storage(self) except NULL
 
     # private
-    cdef int add(self, uint64_t id, uint64_t ttl_ms, uint64_t deadline_ms,
-                 const char *key, uint32_t key_size) except -1
     cdef int put(self, size_t index, const HeapEntry *due) noexcept
     cdef int sift_up(self, size_t index, const HeapEntry *due) noexcept
     cdef int sift_down(self, size_t index, const HeapEntry *due) noexcept

@@ -64,10 +64,6 @@ cdef class Leases:
         self.add(id, ttl_ms, now_ms + ttl_ms, key, key_size)
         return id
 
-    cdef int append(self, uint64_t id, uint64_t ttl_ms, uint64_t deadline_ms,
-                    const char *key, uint32_t key_size) except -1:
-        return self.add(id, ttl_ms, deadline_ms, key, key_size)
-
     cdef int add(self, uint64_t id, uint64_t ttl_ms, uint64_t deadline_ms,
                  const char *key, uint32_t key_size) except -1:
         cdef uint64_t tree_key = htobe64(id)
