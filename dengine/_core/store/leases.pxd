@@ -117,8 +117,6 @@ cdef class Leases:
     # Return the lease with the earliest deadline if it has expired, else NULL.
     cdef const Item *due(self, uint64_t now_ms) noexcept
     cdef PinnedLeases pin(self)
-    # Return a hash of IDs, TTLs, deadlines and keys; equal on nodes that applied the same entries.
-    cpdef uint64_t digest(self) except? 0
     # Move the contents to a malloc'ed struct for `free_detached_leases`. `self` is then unusable.
     cdef void *detach_storage(self) except NULL
 

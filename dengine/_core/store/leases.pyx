@@ -6,7 +6,6 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy
 
-from dengine._core.base.crc cimport crc32c
 from dengine._core.base.interfaces cimport MAX_KEY, unlikely
 from dengine._core.base.memory cimport grown
 from dengine._core.store.tree cimport (item_drop, item_new, tree_drop, tree_hold, tree_insert,
@@ -215,19 +214,6 @@ cdef class Leases:
         out.root = self.root
         out.next = tree_seek(out.root, &out.at, b"", 0)
         return out
-
-    cpdef uint64_t digest(self) except? 0:
-        """Return a hash that is equal for stores that applied the same changes in order."""
-        cdef Cursor at
-        cdef const Item *lease = tree_seek(self.root, &at, b"", 0)
-        cdef uint32_t crc = <uint32_t>self.next_id
-        cdef uint64_t keys = 0
-        while lease != NULL:
-            crc = crc32c(<const char *>&lease.create_revision, 2 * sizeof(uint64_t), crc)
-            crc = crc32c(lease.data, ID + lease.value_size, crc)
-            keys += keys_of(lease)
-            lease = tree_next(&at)
-        return keys << 32 | crc
 
     # ---------------------------------------------------------------------------------- the queue
     cdef int put(self, size_t index, const HeapEntry *due) noexcept:

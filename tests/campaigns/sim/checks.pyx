@@ -16,6 +16,7 @@ from dengine._core.raft.wire cimport (FRAME_DURABLE, FRAME_OK, FRAME_VOTE, FRAME
                                       frame_check, message_decode)
 from dengine._core.store.state cimport ReplicatedState
 from tests.campaigns.sim.disk_tracker cimport crc_of, entry_of, needs_switch
+from tests.campaigns.sim.leases cimport leases_digest
 from tests.campaigns.sim.maps cimport Map, Words, push
 
 from tests.campaigns.sim.disk_tracker import Violation
@@ -28,7 +29,7 @@ cdef enum:
 cdef uint64_t time_digest(ReplicatedState m) noexcept:
     """Return a digest of the replicated time, the state that expires with it, and the version."""
     cdef uint64_t[5] all = [m.clock.now_ms, m.idempotency.horizon_ms, m.idempotency.count(),
-                            m.leases.digest() if m.leases.count else 0, m.cluster_version]
+                            leases_digest(m.leases) if m.leases.count else 0, m.cluster_version]
     return <uint64_t>crc32c(<const char *>all, sizeof(all), 0) << 32
 
 

@@ -1,3 +1,5 @@
+from libc.stdint cimport uint64_t
+
 from dengine._core.store.leases cimport Leases
 from dengine._core.store.tree cimport Node
 
@@ -7,3 +9,4 @@ cdef class Table:
 
 
 cdef size_t node_bytes(const Node *node) noexcept
+cdef uint64_t leases_digest(Leases leases) noexcept

@@ -3,6 +3,7 @@ import time
 
 from libc.stdint cimport uint32_t, uint64_t
 
+from dengine._core.base.crc cimport crc32c
 from dengine._core.base.interfaces cimport MAX_KEY, Item
 from dengine._core.store.leases cimport (AUTO_LEASE_IDS, Leases, PinnedLeases, deadline_of, id_of,
                                          keys_of, ttl_of)
@@ -55,7 +56,7 @@ cdef class Table:
         return out
 
     def digest(self) -> int:
-        return self.leases.digest()
+        return leases_digest(self.leases)
 
     def check(self) -> dict[int, tuple[int, int, int]]:
         """Assert all invariants, and return (TTL, deadline, key count) by ID."""
@@ -144,3 +145,17 @@ def measure(uint64_t n) -> dict[str, float]:
         leases.detach(id, key, leases.first_key(id, key))
     out["expire"] = time.perf_counter() - began
     return {name: round(value / n * 1e9, 1) for name, value in out.items()}
+
+
+cdef uint64_t leases_digest(Leases leases) noexcept:
+    """Hash the IDs, TTLs, deadlines and keys, which all nodes have alike at the same entry."""
+    cdef Cursor at
+    cdef const Item *lease = tree_seek(leases.root, &at, b"", 0)
+    cdef uint32_t crc = <uint32_t>leases.next_id
+    cdef uint64_t keys = 0
+    while lease != NULL:
+        crc = crc32c(<const char *>&lease.create_revision, 2 * sizeof(uint64_t), crc)
+        crc = crc32c(lease.data, lease.key_size + lease.value_size, crc)
+        keys += keys_of(lease)
+        lease = tree_next(&at)
+    return keys << 32 | crc
