@@ -9,10 +9,9 @@ from cpython.list cimport PyList_GetSlice, PyList_SetSlice
 from libc.stdint cimport uint8_t, uint32_t
 from libc.string cimport memcpy, memset
 
-from dengine.errors import FormatError
+from dengine._core.base.fields cimport Reader, read_from, take_bytes, take_u32
 
-cdef str TRUNCATED = ("the snapshot contains a truncated state machine command; use the dengine "
-                      "version that wrote it, or a later one")
+from dengine.errors import FormatError
 
 
 cdef class MachineLog:
@@ -101,20 +100,17 @@ cdef MachineLog decode_machine_log(uint64_t state_number, list state, list piece
     cdef MachineLog log = MachineLog()
     cdef bytes piece
     cdef const char *p
-    cdef const char *end
     cdef uint32_t n
+    cdef Reader r
     for piece in pieces:                        # a command never spans pieces
-        p = PyBytes_AS_STRING(piece)
-        end = p + PyBytes_GET_SIZE(piece)
-        while p != end:
-            if <size_t>(end - p) < sizeof(n):
-                raise FormatError(TRUNCATED)
-            memcpy(&n, p, sizeof(n))
-            p += sizeof(n)
-            if n > <size_t>(end - p):
-                raise FormatError(TRUNCATED)
+        read_from(&r, PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
+        while r.at != r.end:
+            n = take_u32(&r)
+            p = take_bytes(&r, n)
+            if r.bad:
+                raise FormatError("the snapshot contains a truncated state machine command; use "
+                                  "the dengine version that wrote it, or a later one")
             log.add(p, n)
-            p += n
     log.state = b"".join(state)
     log.state_number = log.taken = state_number
     log.count = log.released = state_number + len(log.commands)
