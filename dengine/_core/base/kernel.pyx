@@ -16,9 +16,9 @@ from posix.mman cimport (MAP_FAILED, MAP_SHARED, MS_INVALIDATE, MS_SYNC, PROT_RE
                          munmap)
 from posix.resource cimport RLIMIT_NOFILE, getrlimit, rlimit, setrlimit
 from posix.stat cimport fstat, struct_stat
-from posix.time cimport clock_gettime, timespec
 from posix.unistd cimport lseek
 
+from dengine._core.base.clock cimport now_us
 from dengine._core.base.interfaces cimport CACHE_UNTRACKED, Mapping, iovec
 
 from dengine._system.backend import PORTABLE
@@ -26,7 +26,7 @@ from dengine._system.backend import PORTABLE
 cdef extern from "system.h" nogil:
     int sync_data(int fd)
     int sync_all(int fd)
-    int CLOCK_BOOTTIME, FILES_EXTRA
+    int FILES_EXTRA
     ctypedef struct pthread_mutex_t:
         pass
     int pthread_mutex_init(pthread_mutex_t *, const void *)
@@ -275,9 +275,7 @@ cdef int64_t available(int fd) noexcept nogil:
 
 
 cdef uint64_t do_now_us(void *ctx) noexcept nogil:
-    cdef timespec t
-    clock_gettime(CLOCK_BOOTTIME, &t)
-    return <uint64_t>t.tv_sec * 1000000 + <uint64_t>t.tv_nsec // 1000
+    return now_us()
 
 
 # ------------------------------------------------------------------------- what POSIX cannot do

@@ -20,6 +20,7 @@ from ipaddress import ip_address
 cimport cython
 
 from dengine._core.http.response cimport BAD_HOST, BAD_ORIGIN, NONE
+from dengine._core.store.scan cimport after
 from dengine._core.store.scope cimport is_within, leases_in, with_scope
 
 from dengine._model.names import WAITERS, masked
@@ -120,9 +121,7 @@ def quoted(bytes key not None) -> str:
 
 def prefix_end(bytes prefix not None) -> bytes | None:
     """Return the first key after all keys with this prefix, or None if there is none."""
-    cdef bytes rest = prefix.rstrip(b"\xff")
-    cdef Py_ssize_t last = len(rest) - 1
-    return None if last < 0 else rest[:last] + bytes((rest[last] + 1,))
+    return after(prefix)
 
 
 UNRESTRICTED = Caller("", ((ADMIN, b""),))

@@ -2,7 +2,7 @@
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport uint8_t, uint64_t
-from libc.string cimport memcpy
+from libc.string cimport memcpy, strlen
 
 from dengine._core.base.interfaces cimport Item, likely, unlikely
 
@@ -80,6 +80,9 @@ cdef inline int put(Out *out, const char *p, size_t n) except -1:
     memcpy(out.data + out.size, p, n)
     out.size += n
     return 0
+
+cdef inline int put_c(Out *out, const char *text) except -1:
+    return put(out, text, strlen(text))
 
 cdef inline bytes pop_since(Out *out, size_t before):
     # Remove and return the bytes written since offset `before`.

@@ -13,7 +13,7 @@ cimport cython
 from cpython.unicode cimport PyUnicode_AsUTF8
 from libc.stdint cimport int64_t
 from libc.stdlib cimport free
-from libc.string cimport memset, strlen
+from libc.string cimport memset
 
 from dengine._core.base.interfaces cimport MISSING, OK, STATUSES
 from dengine._core.base.memory cimport grown
@@ -285,10 +285,6 @@ cpdef int refresh_date() except -1:
 
 
 # -------------------------------------------------------------------------------------- parts
-cdef inline int put_c(Out *out, const char *text) except -1:
-    return put(out, text, strlen(text))
-
-
 cdef int put_head(Out *out, const char *line, Shape shape) except -1:
     """Write the status line and the Date, Dengine-Cluster and Connection headers."""
     put_c(out, line)

@@ -4,9 +4,8 @@ from msgspec.json import Decoder, decode
 
 from libc.stdint cimport int64_t, uint64_t
 from libc.stdlib cimport free
-from libc.string cimport strlen
 
-from dengine._core.http.response cimport LARGE, Out, pop_since, put, put_field, put_number
+from dengine._core.http.response cimport LARGE, Out, pop_since, put_c, put_field, put_number
 
 from dengine._core.http.body import from_base64
 from dengine.errors import RequestError
@@ -97,7 +96,7 @@ def response_parts(then, otherwise, bint succeeded, revision, uint64_t number,
         put_scalar(&out, b',"revision":', revision)
         put_scalar(&out, b',"number":', <int64_t>number)
         if results is None:
-            put_text(&out, b',"results":null}')
+            put_c(&out, b',"results":null}')
         else:
             put_results(&out, parts, then if succeeded else otherwise, results, revision)
         parts.append(pop_since(&out, 0))
@@ -109,35 +108,35 @@ def response_parts(then, otherwise, bint succeeded, revision, uint64_t number,
 cdef int put_results(Out *out, list parts, operations, list results, revision) except -1:
     """Write the last field of a transaction's object, and close it."""
     cdef Py_ssize_t i
-    put_text(out, b',"results":[')
+    put_c(out, b',"results":[')
     for i, result in enumerate(results):
         if i:
-            put_text(out, b",")
+            put_c(out, b",")
         for name, fields in (<dict?>operations[i]).items():         # exactly one
             put_result(out, parts, name, fields, result, revision)
-    return put_text(out, b"]}")
+    return put_c(out, b"]}")
 
 
 cdef int put_result(Out *out, list parts, str name, dict fields, result, revision) except -1:
     cdef Py_ssize_t i
     if name == "put":
         put_unsigned(out, b'{"revision":', revision)
-        return put_text(out, b"}")
+        return put_c(out, b"}")
     if name == "get" or name == "entry":
-        return put_text(out, b"null") if result is None else put_row(out, parts, result)
+        return put_c(out, b"null") if result is None else put_row(out, parts, result)
     if name == "txn":
         put_scalar(out, b'{"succeeded":', result[0])
         return put_results(out, parts, fields.get("then" if result[0] else "otherwise"), result[1],
                            revision)
     if name == "items" or name == "keys":
-        put_text(out, b'{"items":[')
+        put_c(out, b'{"items":[')
         for i, row in enumerate(result):
             if i:
-                put_text(out, b",")
+                put_c(out, b",")
             put_row(out, parts, row)
-        return put_text(out, b"]}")
+        return put_c(out, b"]}")
     put_scalar(out, FIELDS[name], result)
-    return put_text(out, b"}")
+    return put_c(out, b"}")
 
 
 cdef int put_row(Out *out, list parts, tuple row) except -1:
@@ -155,23 +154,19 @@ cdef int put_row(Out *out, list parts, tuple row) except -1:
     put_unsigned(out, b',"version":', version)
     if lease:
         put_unsigned(out, b',"lease":', lease)
-    return put_text(out, b"}")
+    return put_c(out, b"}")
 
 
 cdef int put_scalar(Out *out, const char *before, value) except -1:
     """Write a bool or an integer."""
-    put_text(out, before)
+    put_c(out, before)
     if type(value) is bool:
-        return put_text(out, b"true" if value else b"false")
+        return put_c(out, b"true" if value else b"false")
     if value < 0:
-        put_text(out, b"-")
+        put_c(out, b"-")
     return put_number(out, abs(value))
 
 
 cdef inline int put_unsigned(Out *out, const char *before, uint64_t value) except -1:
-    put_text(out, before)
+    put_c(out, before)
     return put_number(out, value)
-
-
-cdef inline int put_text(Out *out, const char *text) except -1:
-    return put(out, text, strlen(text))
