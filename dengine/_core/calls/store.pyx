@@ -58,7 +58,6 @@ cdef dict OUTCOME_NAMES = names_by_status(Status.__members__)           # Status
 
 cdef class Call(Waiter):
     def __cinit__(self):
-        self.finished = False
         self.deadline_us = FOREVER
         sem_init(&self.wakeup, 0, 0)
 

@@ -71,7 +71,6 @@ cdef list rivals_in(const Refusal *refusal):
 cdef class Meta:
     def __cinit__(self):
         self.fd = -1
-        memset(&self.state, 0, sizeof(self.state))
 
     cdef int open(self, const Io *io, bytes directory) except -1:
         cdef char pages[2 * PAGE]

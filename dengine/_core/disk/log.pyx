@@ -6,7 +6,7 @@ unless the batch is large. In DiskFirst the flusher writes and syncs. For startu
 cimport cython
 from libc.errno cimport ENODATA
 from libc.stdlib cimport calloc, free
-from libc.string cimport memcmp, memcpy, memset
+from libc.string cimport memcmp, memcpy
 
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.base.fields cimport padded
@@ -42,11 +42,7 @@ cdef char ZEROS[PAGE]
 @cython.final
 cdef class Log:
     def __cinit__(self):
-        self.oldest = NULL
-        self.filling = NULL
-        self.spare = NULL
         self.must_roll = True
-        memset(&self.sync_state, 0, sizeof(self.sync_state))
         self.sync_state.fd = -1
 
     def __dealloc__(self):

@@ -43,7 +43,6 @@ cdef class RecoveredLog:
         self.warnings = []
         self.stale = []
         self.headless = set()
-        memset(&self.mark, 0, sizeof(self.mark))
 
 
 cdef RecoveredLog recover(Segments segments, list names, const Base *base, uint64_t known,

@@ -30,12 +30,6 @@ cdef uint64_t SEGMENT_MAGIC = 0x676573656E676E64    # "dngneseg"
 
 @cython.final
 cdef class Segments:
-    def __cinit__(self):
-        self.live = NULL
-        self.dead = NULL
-        self.scratch = NULL
-        self.slice_buffer = NULL
-
     def __dealloc__(self):
         cdef int i
         for i in range(self.count):

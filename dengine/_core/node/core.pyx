@@ -1,6 +1,5 @@
 """The components of one node. See core.pxd."""
 from libc.stdint cimport int64_t, uint8_t, uint64_t
-from libc.string cimport memset
 
 from dengine._core.base.interfaces cimport (EVENTUAL, LEASE, LINEARIZABLE, NOT_PROPOSED, NO_SPACE,
                                             OVERLOADED, UNAVAILABLE, UNKNOWN, unlikely)
@@ -33,8 +32,6 @@ cdef class Core:
         self.bulks = [None] * MAX_MEMBERS
         self.bulk_boxes = [Outbox() for _ in range(MAX_MEMBERS)]
         self.live_version = LIVE_VERSION
-        memset(self.contacts, 0, sizeof(self.contacts))
-        memset(&self.members, 0, sizeof(self.members))
 
     cdef bint update_availability(self, uint64_t now_us) except -1:
         """A node can serve as long as it keeps applying what a leader commits.

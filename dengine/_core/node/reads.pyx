@@ -12,12 +12,6 @@ cdef enum:                      # indexes of Reads.open_group
 
 
 cdef class Reads:
-    def __cinit__(self):
-        self.groups = NULL
-        self.open_group[LINEARIZABLE_READS] = NULL
-        self.open_group[LEASE_READS] = NULL
-        self.open_group[RENEWALS] = NULL
-
     def __dealloc__(self):
         cdef size_t i, j
         for i in range(self.count):

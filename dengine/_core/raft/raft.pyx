@@ -33,13 +33,7 @@ cdef enum:
 @cython.final
 cdef class Raft:
     def __cinit__(self):
-        self.grants = NULL
-        self.waiting = NULL
-        self.out = NULL
-        self.deferred = NULL
         self.terms = Terms()
-        memset(&self.config, 0, sizeof(self.config))
-        memset(self.peers, 0, sizeof(self.peers))
 
     def __dealloc__(self):
         free(self.grants)

@@ -11,10 +11,6 @@ cdef class Terms:
         self.base = base
         self.base_term = base_term
         self.last = base
-        self.start = NULL
-        self.term = NULL
-        self.count = 0
-        self.capacity = 0
 
     def __dealloc__(self):
         free(self.start)

@@ -50,8 +50,6 @@ cdef int frame_check(const char *p, size_t n, Frame *out, size_t *used) noexcept
 
 cdef class Outbox:
     def __cinit__(self):
-        self.data = NULL
-        self.capacity = 0
         self.clear()
 
     def __dealloc__(self):

@@ -88,7 +88,6 @@ cdef class SnapshotWriter(Work):
         self.fd = -1
         self.temporary = b""
         self.old = []
-        self.root = NULL
         self.raw = <char *>grown(NULL, BUFFER, &self.capacity, 1, BUFFER)
 
     def __dealloc__(self):

@@ -3,7 +3,7 @@ import os
 
 from cpython.bytes cimport PyBytes_AS_STRING
 from libc.stdlib cimport calloc, free
-from libc.string cimport memcpy, memset
+from libc.string cimport memcpy
 from posix.mman cimport MAP_ANON, MAP_FAILED, MAP_PRIVATE, PROT_READ, PROT_WRITE, mmap, munmap
 
 from dengine._core.base.memory cimport release_reserve
@@ -45,7 +45,6 @@ cdef class Idempotency:
     def __cinit__(self):
         cdef bytes seed = os.urandom(sizeof(self.seed))
         memcpy(self.seed, PyBytes_AS_STRING(seed), sizeof(self.seed))
-        memset(self.tables, 0, sizeof(self.tables))
 
     def __dealloc__(self):
         cdef uint64_t i

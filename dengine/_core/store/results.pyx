@@ -11,11 +11,6 @@ from dengine._core.store.command cimport GET
 
 @cython.final
 cdef class Results:
-    def __cinit__(self):
-        self.items = NULL
-        self.count = 0
-        self.capacity = 0
-
     def __dealloc__(self):
         cdef size_t i
         for i in range(self.count):

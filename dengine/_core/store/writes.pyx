@@ -2,7 +2,6 @@
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.ref cimport Py_DECREF, Py_INCREF
-from libc.string cimport memset
 
 from dengine._core.base.interfaces cimport NOT_PROPOSED, Outcome, unlikely
 from dengine._core.store.command cimport stamp
@@ -28,7 +27,6 @@ cdef class Writes:
         self.next = 1
         self.floor = 1
         self.unsent = 1
-        memset(self.pending, 0, sizeof(self.pending))
 
     def __dealloc__(self):
         cdef uint64_t i
