@@ -153,21 +153,9 @@ class HttpServer:
     def requests(self) -> dict[tuple[str, int, str], int]:
         """Return response counts by (route, HTTP status, code). The code for 200 is "ok"."""
 
-    def flush_traces(self) -> None:
-        """Pass the pending batch to `trace`. Called by the event loop."""
-
     def drain(self) -> asyncio.Future[None]:
         """Close each connection after its next response, and idle ones after a grace period. The
         future resolves when none is left."""
 
-    def end_grace(self) -> None:
-        """Close idle connections. Called by the timer that `drain` starts."""
-
     def close(self) -> None:
         """Abort all connections."""
-
-    def sweep(self) -> None:
-        """Enforce timeouts. Called by the server's own timer."""
-
-    def flush(self) -> None:
-        """Write the responses that are ready. Called by the event loop."""

@@ -1176,6 +1176,7 @@ cdef class HttpServer:
         return self.drained
 
     def end_grace(self):
+        """Close the idle connections."""
         cdef Connection connection
         self.grace_over = True
         for connection in list(self.open):
@@ -1256,6 +1257,7 @@ cdef class HttpServer:
         return 0
 
     def flush(self):
+        """Write the responses that are ready."""
         cdef Connection connection
         cdef list dirty = self.dirty, postponed = None
         self.dirty = []

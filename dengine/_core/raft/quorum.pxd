@@ -1,6 +1,6 @@
 # Quorum calculations. Commits, elections, reads and the leader lease all use the latest
 # configuration in the log. A joint configuration needs a majority of both halves.
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS
 from dengine._core.raft.members cimport Members

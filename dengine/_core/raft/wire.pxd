@@ -33,10 +33,10 @@
 #
 # Each pair of nodes has two connections. FETCH and PIECE use the bulk connection (BULK in its
 # HELLO), and all other frames use the main one.
-from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_RECORD, iovec
-from dengine._core.raft.messages cimport Message, Run
+from dengine._core.raft.messages cimport Message
 
 cdef enum:
     FRAME_ENTRIES = 1 << 20     # limit on entry bytes per append, unless it has only one entry
@@ -147,7 +147,6 @@ cdef class Outbox:
     cdef int begin(self, uint8_t kind, uint8_t flags, uint64_t term) except -1
     cdef int end(self) except -1
     cdef int put(self, const void *p, size_t n) except -1
-    cdef int put_u8(self, uint8_t x) except -1
     cdef int put_u16(self, uint16_t x) except -1
     cdef int put_u32(self, uint32_t x) except -1
     cdef int put_u64(self, uint64_t x) except -1

@@ -77,9 +77,6 @@ cdef class Outbox:
         self.total += n
         return 0
 
-    cdef int put_u8(self, uint8_t x) except -1:
-        return self.put(&x, sizeof(x))
-
     cdef int put_u16(self, uint16_t x) except -1:
         return self.put(&x, sizeof(x))
 

@@ -1,4 +1,4 @@
-"""The Python interface to snapshot files. Only the core opens writers and readers."""
+"""The Python interface to snapshot files. Only the core opens writers."""
 
 from dengine._core.base.interfaces import Work
 
@@ -18,10 +18,3 @@ class SnapshotWriter(Work):
         """Write or verify one frame. Return False once the snapshot is complete and durable."""
     def close(self) -> None:
         """Release resources and remove the file if it is unfinished."""
-
-class SnapshotReader:
-    """Verifies a snapshot step by step, or loads it into a new store."""
-
-    def step(self) -> bool:
-        """Process one frame. Return False after verifying the footer."""
-    def close(self) -> None: ...

@@ -1,7 +1,7 @@
 # The replicated table of access tokens: each name maps to a record of its permissions. Records are
 # opaque to the core; dengine/_security/tokens.py creates and reads them.
 cimport cython
-from libc.stdint cimport uint8_t, uint64_t
+from libc.stdint cimport uint8_t
 
 cdef enum TokenMode:            # how to change a token; an empty record deletes it
     CREATE = 0                  # the token must not exist, or must be identical
