@@ -4,11 +4,11 @@ dengine/_model/outcomes.py maps statuses to exceptions.
 """
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.list cimport PyList_GetSlice
-from libc.stdint cimport uint8_t, uint32_t
+from libc.stdint cimport uint32_t
 
 from dengine._core.base.histogram cimport count_instant
 from dengine._core.base.interfaces cimport (CONFLICT, LINEARIZABLE, MISSING, NOT_PROPOSED, OK,
-                                            STOPPED, Item, Outcome, unlikely)
+                                            STOPPED, Item, unlikely)
 from dengine._core.base.stopwatch cimport coarse_us
 from dengine._core.calls.arguments cimport microseconds, parse_policy
 from dengine._core.calls.future cimport (done_future, pending_future, running_loop,
@@ -16,7 +16,7 @@ from dengine._core.calls.future cimport (done_future, pending_future, running_lo
 from dengine._core.calls.writes cimport check_fork
 from dengine._core.node.queue cimport Queue, newest
 from dengine._core.store.command cimport DELETE, DELETE_IF, GET, TXN, has_key, text
-from dengine._core.store.kv cimport KV, Lookup, Pin, value_of
+from dengine._core.store.kv cimport Lookup, Pin, value_of
 from dengine._core.store.txn cimport evaluate, is_read_only
 
 from dengine._core.base.interfaces import Status

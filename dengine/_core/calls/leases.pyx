@@ -11,7 +11,6 @@ from dengine._core.calls.arguments cimport check_read
 from dengine._core.calls.engine cimport AsyncCall, EngineBase, Failure, NumberCall
 from dengine._core.calls.future cimport done_future
 from dengine._core.calls.store cimport Call, LocalStore
-from dengine._core.node.core cimport Core
 from dengine._core.store.command cimport DELETE, GET, GRANT, encode_grant, encode_revoke, text
 from dengine._core.store.kv cimport KV, Pin, value_of
 from dengine._core.store.leases cimport deadline_of, id_of, keys_of, ttl_of

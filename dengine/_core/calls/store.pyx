@@ -11,8 +11,7 @@ from libc.stdint cimport SIZE_MAX, uint32_t
 from posix.time cimport CLOCK_REALTIME, clock_gettime, timespec
 from posix.unistd cimport usleep
 
-from dengine._core.base.interfaces cimport (CONFLICT, DISK_FIRST, OK, STOPPED, Item, Outcome,
-                                            unlikely)
+from dengine._core.base.interfaces cimport CONFLICT, DISK_FIRST, OK, STOPPED, Item, unlikely
 from dengine._core.base.native cimport PyThread_get_thread_ident
 from dengine._core.calls.arguments cimport check_read, microseconds
 from dengine._core.calls.writes cimport check_fork

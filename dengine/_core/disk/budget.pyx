@@ -1,5 +1,5 @@
 """Disk space budget of the log. See budget.pxd."""
-from libc.stdint cimport int64_t, uint64_t
+from libc.stdint cimport int64_t
 
 
 cdef enum:

@@ -9,7 +9,7 @@ from dengine._core.base.interfaces cimport (CACHE_LOST, CLAIM_TAKEN, CLAIM_WRITI
                                             JOB_EXTEND, JOB_FREE, JOB_META, JOB_READ, JOB_REMOVE,
                                             JOB_RENAME, JOB_SYNC, JOB_UNMAP, JOB_WRITE, JOB_ZEROS,
                                             O_CLOEXEC, O_CREAT, O_NOFOLLOW, O_RDWR, O_TRUNC,
-                                            O_WRONLY, PAGE, Mapping)
+                                            O_WRONLY, Mapping)
 from dengine._core.base.native cimport (add_acq_rel, copy_acquire, copy_release, load_acquire,
                                         store_release)
 

@@ -9,10 +9,9 @@ from libc.stdlib cimport calloc, free
 from libc.string cimport memcmp, memcpy
 
 from dengine._core.base.fault cimport FAILPOINT
-from dengine._core.base.fields cimport padded
 from dengine._core.base.interfaces cimport (DISK_FIRST, JOB_SYNC, JOB_WRITE, MEM_FIRST, PAGE,
-                                            RECORD_HEADER, SPACE_AMPLE, SPACE_NONE, SPACE_RESERVE,
-                                            SPACE_SPENT, iovec, likely, unlikely)
+                                            SPACE_AMPLE, SPACE_RESERVE, SPACE_SPENT, iovec,
+                                            unlikely)
 from dengine._core.base.invariant cimport invariant
 from dengine._core.base.memory cimport grown
 from dengine._core.base.native cimport load_acquire, store_release

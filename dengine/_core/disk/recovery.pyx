@@ -7,7 +7,7 @@ import re
 from os import fsdecode, fsencode
 
 cimport cython
-from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memset
 

@@ -6,8 +6,7 @@ from libc.string cimport memcpy, memmove
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fault cimport FORMAT
 from dengine._core.base.fields cimport padded
-from dengine._core.base.interfaces cimport (JOB_UNMAP, MAP_NEVER, PAGE, Job, Mapping, likely,
-                                            unlikely)
+from dengine._core.base.interfaces cimport JOB_UNMAP, MAP_NEVER, PAGE, Job, Mapping, likely
 from dengine._core.base.invariant cimport invariant
 from dengine._core.base.memory cimport grown
 from dengine._core.base.stopwatch cimport coarse_us

@@ -1,13 +1,12 @@
 """Worker threads that run disk jobs and notify the driver. See worker.pxd."""
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
-from libc.stdint cimport uint64_t
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset
 from posix.time cimport clock_gettime, timespec
 from posix.unistd cimport write
 
 from dengine._core.base.interfaces cimport JOB_FREE, JOB_REMOVE, unlikely
-from dengine._core.base.native cimport fence_full, load_acquire, store_release
+from dengine._core.base.native cimport fence_full, store_release
 from dengine._core.disk.jobs cimport (pthread_mutex_destroy, pthread_mutex_init, pthread_mutex_lock,
                                       pthread_mutex_unlock, refresh_mark, run)
 

@@ -19,7 +19,7 @@ from ipaddress import ip_address
 
 cimport cython
 
-from dengine._core.http.response cimport BAD_HOST, BAD_ORIGIN, NONE
+from dengine._core.http.response cimport BAD_HOST, BAD_ORIGIN
 from dengine._core.store.scan cimport after
 from dengine._core.store.scope cimport is_within, leases_in, with_scope
 

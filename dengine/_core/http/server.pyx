@@ -25,11 +25,10 @@ from dengine._core.base.histogram cimport count_instant
 from dengine._core.base.interfaces cimport (CONFLICT, LEASE_GONE, LINEARIZABLE, MAX_KEY, MAX_VALUE,
                                             MISSING, NOT_PROPOSED, OK, OVERLOADED, STOPPED, Outcome,
                                             likely, unlikely)
-from dengine._core.http.access cimport READ, WRITE, Authorizer, Caller, Guard
-from dengine._core.http.cluster cimport ClusterName
+from dengine._core.http.access cimport READ, WRITE
 from dengine._core.http.headers cimport check_preconditions
 from dengine._core.http.request cimport (BODY, CLOSING, DELETE_KEY, ENDED, GET_KEY, HEAD, IDLE,
-                                         Limits, Request)
+                                         Request)
 from dengine._core.http.response cimport (CLOSE, CONFLICTED, FORBIDDEN, HAS_STOPPED,
                                           HEADERS_TOO_LARGE, LARGE, NO_KEY, NO_TOKEN, NONE,
                                           NOT_CHANGED, OMITTED, TIMED_OUT, TOO_MANY_CONNECTIONS,

@@ -1,5 +1,5 @@
 """The components of one node. See core.pxd."""
-from libc.stdint cimport int64_t, uint8_t, uint64_t
+from libc.stdint cimport int64_t
 
 from dengine._core.base.interfaces cimport (EVENTUAL, LEASE, LINEARIZABLE, NOT_PROPOSED, NO_SPACE,
                                             OVERLOADED, UNAVAILABLE, UNKNOWN, unlikely)

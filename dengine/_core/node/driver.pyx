@@ -1,7 +1,7 @@
 """The node's main loop. See driver.pxd; incoming frames are handled in inbound.pyx."""
 cimport cython
 from libc.errno cimport EIO, EMFILE, ENFILE, ENOMEM
-from libc.stdint cimport UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport UINT64_MAX, int64_t
 from libc.stdlib cimport malloc
 from libc.string cimport strerror
 

@@ -4,7 +4,7 @@ Invalid input is filtered out before Raft sees it: records that break the CRC ch
 acknowledgements from an incarnation that is not in the configuration, and malformed commands.
 """
 from cpython.ref cimport PyObject
-from libc.stdint cimport uint32_t, uint64_t
+from libc.stdint cimport uint32_t
 from libc.string cimport memcpy
 
 from dengine._core.base.fields cimport Reader, padded, read_from, take_bytes, take_u32, take_u64

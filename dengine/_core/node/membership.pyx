@@ -3,7 +3,7 @@
 D is Ongaro's dissertation, chapter 4.
 """
 cimport cython
-from libc.stdint cimport int64_t, uint64_t
+from libc.stdint cimport int64_t
 from libc.string cimport memset
 
 from dengine._core.base.interfaces cimport Link

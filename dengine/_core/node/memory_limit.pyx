@@ -1,13 +1,12 @@
 """Compares the memory in use with the node's limit. See memory_limit.pxd."""
 cimport cython
-from libc.stdint cimport INT64_MAX, int64_t, uint64_t
+from libc.stdint cimport INT64_MAX
 from libc.stdio cimport sscanf
 from libc.string cimport strlen, strstr
 from posix.fcntl cimport O_CLOEXEC, O_RDONLY, open as open_file
 from posix.stat cimport fstat, struct_stat
 from posix.unistd cimport _SC_PAGESIZE, close, read, sysconf
 
-from dengine._core.base.interfaces cimport Io
 from dengine._core.base.memory cimport HEADROOM, can_allocate, has_reserve
 from dengine._core.store.tree cimport (bytes_reusable, bytes_unused, heap_file, is_trim_due, trim,
                                        trim_step)

@@ -8,10 +8,9 @@ from libc.string cimport memset
 
 from dengine._core.base.interfaces cimport MEM_FIRST, RECORD_HEADER
 from dengine._core.base.kernel cimport kernel_at
-from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.log cimport Log
 from dengine._core.disk.record cimport Record
-from dengine._core.disk.recovery cimport RecoveredLog, recover
+from dengine._core.disk.recovery cimport recover
 from dengine._core.disk.segments cimport Segments
 from dengine._core.disk.worker cimport Worker
 from dengine._core.node.core cimport Core

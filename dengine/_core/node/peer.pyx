@@ -3,7 +3,7 @@
 The handshake verifies the identity of the other side. inbound.pyx handles all other frames.
 """
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.stdint cimport uint32_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memmove, memset
 
@@ -12,7 +12,7 @@ from dengine._core.node cimport inbound
 from dengine._core.raft.wire cimport (FRAME_BYE, FRAME_CRC, FRAME_FETCH, FRAME_HELLO, FRAME_LENGTH,
                                       FRAME_MAX, FRAME_OK, FRAME_PART, FRAME_PIECE, FRAME_PING,
                                       FRAME_UNKNOWN, OUTDATED, PROTOCOL, REMOVED, FrameHeader,
-                                      Hello, Outbox, frame_check, hello_decode)
+                                      Outbox, frame_check, hello_decode)
 from dengine._core.store.versions cimport LIVE_VERSION
 
 import socket

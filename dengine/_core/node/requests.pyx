@@ -2,7 +2,6 @@
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.ref cimport Py_DECREF, Py_INCREF, PyObject
-from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from dengine._core.base.interfaces cimport (EVENTUAL, KEYS_FULL, LARGE_COMMAND, LEASE, MALFORMED,

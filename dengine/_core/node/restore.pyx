@@ -6,10 +6,9 @@ valid once that file exists.
 from os import fsencode
 from time import time_ns
 
-from libc.stdint cimport uint64_t
 from libc.string cimport memset
 
-from dengine._core.base.interfaces cimport MEM_FIRST, Io
+from dengine._core.base.interfaces cimport MEM_FIRST
 from dengine._core.base.kernel cimport kernel_at
 from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.log cimport Log

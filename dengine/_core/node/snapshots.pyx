@@ -2,7 +2,6 @@
 cimport cython
 from os import fsdecode
 
-from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memset
 
 from dengine._core.base.fault cimport FAILPOINT
@@ -20,7 +19,7 @@ from dengine._core.raft.wire cimport (FRAME_FETCH, FRAME_OFFER, FRAME_PIECE, PIP
 from dengine._core.snapshot.file cimport CLIENTS, SNAPSHOT_ENGINE, TOKENS, SnapshotHeader
 from dengine._core.snapshot.leases cimport LEASE_BYTES
 from dengine._core.snapshot.metadata cimport engine_decode, engine_encode
-from dengine._core.snapshot.transfer cimport Loader, Offer, Piece, Source
+from dengine._core.snapshot.transfer cimport Offer, Piece, Source
 from dengine._core.store.idempotency cimport Idempotency
 from dengine._core.store.kv cimport KV, DetachedKV, free_detached_kv
 from dengine._core.store.leases cimport Leases, free_detached_leases

@@ -3,7 +3,6 @@
 References: R is the Raft paper (Ongaro and Ousterhout 2014), D Ongaro's dissertation.
 """
 cimport cython
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memmove, memset
 
@@ -17,10 +16,8 @@ from dengine._core.raft.messages cimport (CANDIDATE, DIVERGED, DROPPED, FOLLOWER
 from dengine._core.raft.progress cimport (PROBE, REPLICATE, SNAPSHOT, acknowledged,
                                           become_replicate, begin_term, has_window, in_flight,
                                           is_stale, reset_inflight, restart_at)
-from dengine._core.raft.quorum cimport (Config, all_have, has_slot, is_voter, quorum_has,
-                                        quorum_value, slot_bit, slot_of, sole_voter, stays_voter,
-                                        voters_below)
-from dengine._core.raft.terms cimport Terms
+from dengine._core.raft.quorum cimport (all_have, has_slot, is_voter, quorum_has, quorum_value,
+                                        slot_bit, slot_of, sole_voter, stays_voter, voters_below)
 
 from dengine.errors import CorruptionError, InvariantError
 

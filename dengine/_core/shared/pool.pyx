@@ -1,7 +1,6 @@
 """The blocking requests of an attached process. See pool.pxd."""
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING
-from libc.stdint cimport uint64_t
 
 from dengine._core.base.clock cimport now_us
 from dengine._core.base.interfaces cimport LINEARIZABLE, OVERLOADED, unlikely

@@ -1,13 +1,12 @@
 """Selects the snapshot to start from and schedules new ones. See checkpoint.pxd."""
 from os import fsdecode
 
-from libc.stdint cimport int64_t, uint64_t
+from libc.stdint cimport int64_t
 from libc.string cimport strerror
 
 from dengine._core.base.interfaces cimport O_CLOEXEC, O_NOFOLLOW, O_RDONLY
 from dengine._core.base.invariant cimport invariant
-from dengine._core.snapshot.file cimport (SNAPSHOT_RETRY_US, SNAPSHOTS_KEPT, SnapshotReader,
-                                          remove as remove_now)
+from dengine._core.snapshot.file cimport SNAPSHOT_RETRY_US, SNAPSHOTS_KEPT, remove as remove_now
 
 from dengine._core.snapshot.file import snapshot_name, sort_names
 from dengine.errors import CorruptionError, FormatError, StorageError

@@ -9,7 +9,6 @@ from cpython.buffer cimport PyBUF_READ
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.memoryview cimport PyMemoryView_FromMemory
 from libc.errno cimport EIO
-from libc.stdint cimport int64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy, memset, strerror
 
@@ -21,8 +20,8 @@ from dengine._core.base.interfaces cimport (MAX_KEY, O_CLOEXEC, O_CREAT, O_EXCL,
 from dengine._core.base.invariant cimport invariant
 from dengine._core.base.memory cimport grown
 from dengine._core.disk.jobs cimport write_all
-from dengine._core.snapshot.items cimport (SNAPSHOT_FRAME, SNAPSHOT_FRAME_MAX, ItemFields,
-                                           encoded_size, item_take, items_check, items_encode)
+from dengine._core.snapshot.items cimport (SNAPSHOT_FRAME, SNAPSHOT_FRAME_MAX, encoded_size,
+                                           item_take, items_check, items_encode)
 from dengine._core.snapshot.leases cimport leases_encode, leases_load
 from dengine._core.store.idempotency cimport CachedResult
 from dengine._core.store.tree cimport tree_drop, tree_hold, tree_seek

@@ -6,7 +6,6 @@ from libc.stdint cimport uint8_t
 from libc.string cimport memcmp, memcpy
 
 from dengine._core.base.fields cimport Writer, put_bytes, put_u32, read_from
-from dengine._core.base.interfaces cimport MAX_KEY, MAX_VALUE
 from dengine._core.store.tree cimport tree_next
 
 

@@ -1,6 +1,5 @@
 """Sends and receives snapshots piece by piece. See transfer.pxd."""
 from libc.errno cimport EDQUOT, ENOSPC
-from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdlib cimport malloc
 from libc.string cimport memcpy, memset, strerror
 

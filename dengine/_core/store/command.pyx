@@ -2,9 +2,9 @@
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.string cimport memcpy
 
-from dengine._core.base.fields cimport (NEWER_FORMAT, Reader, Writer, put_bytes, put_u32, put_u64,
-                                        put_u8, read_from, take_u32, take_u64, take_u8)
-from dengine._core.base.interfaces cimport MAX_COMMAND, MAX_KEY, MAX_VALUE, unlikely
+from dengine._core.base.fields cimport (put_u32, put_u64, put_u8, read_from, take_u32, take_u64,
+                                        take_u8)
+from dengine._core.base.interfaces cimport MAX_COMMAND
 from dengine._core.store.leases cimport LEASE_TTL_MAX, is_lock_key, is_valid_custom_id
 from dengine._core.store.tokens cimport MAX_NAME, MAX_TOKEN, REPLACE, SWAP, TOKEN_DIGEST
 from dengine._core.store.txn_codec cimport (TIME_BYTES, Parts, check_parts, parts_only_delete,

@@ -4,7 +4,7 @@ The caller supplies the time, deletes the keys from the store, and reports that 
 """
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdlib cimport free, malloc
-from libc.string cimport memcmp, memcpy
+from libc.string cimport memcpy
 
 from dengine._core.base.interfaces cimport MAX_KEY, unlikely
 from dengine._core.base.memory cimport grown

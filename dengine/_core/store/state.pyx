@@ -1,7 +1,7 @@
 """Applies committed entries to the replicated state, and reports results to their waiters."""
 cimport cython
 from cpython.ref cimport PyObject
-from libc.stdint cimport int32_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, uint8_t
 from libc.string cimport memcmp, memcpy
 
 from dengine._core.base.fault cimport FAILPOINT
@@ -12,13 +12,13 @@ from dengine._core.base.interfaces cimport (CONFLICT, KEYS_FULL, LEASE_GONE, LOC
 from dengine._core.base.invariant cimport invariant
 from dengine._core.base.native cimport prefetch_all
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, ENTRY_RENEWAL,
-                                        ENTRY_TICK, Record, is_switch)
+                                        ENTRY_TICK, is_switch)
 from dengine._core.store.clients cimport ClientSession
 from dengine._core.store.command cimport (BATCH, COMPACT, DELETE, DELETE_IF, EXISTS, GRANT, LOCK,
                                           MACHINE_COMMAND, MAX_CHANGES, PUT, PUT_IF, REGISTER,
                                           REVOKE, TOKEN, TXN, UPGRADE, command_decode, jump_decode,
                                           renewal_decode, switch_decode, take_change, tick_decode)
-from dengine._core.store.history cimport NONE, Edit, History
+from dengine._core.store.history cimport NONE, Edit
 from dengine._core.store.idempotency cimport V4_MAX_RESULTS, CachedResult
 from dengine._core.store.leases cimport (LOCK_ID_DIGITS, has_lock_suffix, id_of, is_lock_key,
                                          keys_of)

@@ -1,13 +1,13 @@
 """Evaluates, validates and applies transactions. See txn.pxd."""
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
-from libc.stdint cimport int64_t, uint64_t
+from libc.stdint cimport int64_t
 from libc.stdio cimport snprintf
 from libc.string cimport memcpy, memset
 
 from dengine._core.base.fields cimport compare_bytes, read_from
 from dengine._core.base.interfaces cimport (CONFLICT, LEASE_GONE, LOCK_KEY, MAX_KEY, NO_NUMBER, OK,
-                                            TOO_MUCH, Item, unlikely)
+                                            TOO_MUCH, unlikely)
 from dengine._core.base.native cimport PyGC_Disable, PyGC_Enable
 from dengine._core.base.sizes cimport TINY
 from dengine._core.store.command cimport COMMAND_HEADER, DELETE, PUT, TXN, command_decode
