@@ -8,6 +8,7 @@ method has the row of its JSON path, and gRPC's health check is public like /rea
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from functools import cache, partial
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -69,8 +70,12 @@ class Route(NamedTuple):
     port: str
     line: str  # "METHOD /path/{parameter}"
     needs: Rule
+
+
+@dataclass(frozen=True, kw_only=True)
+class ClientRoute(Operation):
+    needs: Rule
     handler: Callable[[Node], Handler | None] | None = None
-    operation: Operation | None = None
 
 
 def on_leases(method: Callable[..., Awaitable[Response]]) -> Callable[[Node], Handler]:
@@ -102,358 +107,270 @@ STRUCTS = (
 WAIT = {"type": "number", "minimum": 0, "description": "Seconds, below the request timeout."}
 HOLDER = TEXT | {"description": "The value of the lock's key. Defaults to the caller's address."}
 NO_KEY, NO_MACHINES = "The key does not exist.", "This node has no state machines."
-ROUTES: tuple[Route, ...] = (
-    Route(
-        CLIENT,
-        "GET /kv/{key}",
-        READ,
-        None,
-        Operation(
-            "getKey",
-            "Read a key",
-            "The value, as JSON or raw bytes depending on `Accept`.",
-            {JSON: fields(value=TEXT, value_base64=TEXT), BYTES: TEXT},
-            ["consistency"],
-            not_found=NO_KEY,
+CLIENT_ROUTES = {
+    "GET /kv/{key}": ClientRoute(
+        "getKey",
+        "Read a key",
+        "The value, as JSON or raw bytes depending on `Accept`.",
+        {JSON: fields(value=TEXT, value_base64=TEXT), BYTES: TEXT},
+        ["consistency"],
+        not_found=NO_KEY,
+        needs=READ,
+    ),
+    "PUT /kv/{key}": ClientRoute(
+        "putKey",
+        "Write a key",
+        "The revision of the write.",
+        {JSON: WRITTEN},
+        ["ttl", "lease", "lock", "token"],
+        {BYTES: TEXT},
+        errors=[412, 415, 423],
+        needs=WRITE,
+    ),
+    "DELETE /kv/{key}": ClientRoute(
+        "deleteKey",
+        "Delete a key",
+        "The revision, and 1 if the key existed or else 0.",
+        {JSON: DELETED},
+        ["lock", "token"],
+        errors=[412, 415, 423],
+        needs=WRITE,
+    ),
+    "GET /kv": ClientRoute(
+        "getRange",
+        "Read a range of keys",
+        "A page of items and the `next` key, a count, or with NDJSON one item per line.",
+        {
+            JSON: fields(
+                items=array(ref("Item")),
+                revision=NUMBER,
+                next={"type": ["string", "null"]},
+                next_base64=TEXT,
+                count=NUMBER,
+            ),
+            ranges.LINES: TEXT,
+        },
+        ranges.PARAMETERS,
+        needs=READ,
+        handler=lambda node: ranges.Ranges(node.engine),
+    ),
+    "DELETE /kv": ClientRoute(
+        "deleteRange",
+        "Delete a range of keys",
+        "The revision and the number of keys deleted.",
+        {JSON: DELETED},
+        txn.BOUNDS,
+        overrides={"limit": (LEASE | {"maximum": 10**18}, "Delete at most this many keys.")},
+        needs=WRITE,
+        handler=lambda node: txn.Deletions(node.engine),
+    ),
+    "POST /kv": ClientRoute(
+        "postKey",
+        "Write a key and value given as JSON",
+        "The revision of the write.",
+        {JSON: WRITTEN},
+        body={JSON: ref("Post")},
+        errors=[412, 415, 423],
+        needs=WRITE,
+    ),
+    "POST /txn": ClientRoute(
+        "transact",
+        "Run a transaction",
+        "Whether the comparisons held, and the results of the branch that ran.",
+        {JSON: ref("Outcome")},
+        ["consistency"],
+        overrides={
+            "consistency": (
+                TEXT,
+                "`lease` or `eventual`, for a transaction without writes. Otherwise it is "
+                "linearizable, whatever the node's policy.",
+            )
+        },
+        body={JSON: ref("Transaction")},
+        errors=[423],
+        needs=BY_OPERATION,
+        handler=lambda node: txn.Transactions(node.engine, node.config.limits),
+    ),
+    "POST /puts": ClientRoute(
+        "putKeys",
+        "Make a first attempt at several independent puts",
+        "The outcome of each. Retry a failed one with `PUT /kv/{key}` and its Idempotency-Key.",
+        {JSON: ref("PutResults")},
+        body={JSON: ref("PutGroup")},
+        idempotency_key=False,
+        needs=WRITE,
+        handler=lambda node: with_problems(
+            Puts(node.engine, node.config.limits, node.guard), "bad_json"
         ),
     ),
-    Route(
-        CLIENT,
-        "PUT /kv/{key}",
-        WRITE,
-        None,
-        Operation(
-            "putKey",
-            "Write a key",
-            "The revision of the write.",
-            {JSON: WRITTEN},
-            ["ttl", "lease", "lock", "token"],
-            {BYTES: TEXT},
-            errors=[412, 415, 423],
-        ),
+    "GET /leases": ClientRoute(
+        "listLeases",
+        "List leases",
+        "A page of leases.",
+        {JSON: ref("LeasePage")},
+        ["start", "limit", "consistency"],
+        overrides={"start": (NUMBER, "The lowest lease ID to return.")},
+        needs=READ_ALL,
+        handler=on_leases(Leases.all),
     ),
-    Route(
-        CLIENT,
-        "DELETE /kv/{key}",
-        WRITE,
-        None,
-        Operation(
-            "deleteKey",
-            "Delete a key",
-            "The revision, and 1 if the key existed or else 0.",
-            {JSON: DELETED},
-            ["lock", "token"],
-            errors=[412, 415, 423],
-        ),
+    "POST /leases": ClientRoute(
+        "grantLease",
+        "Grant a lease with a TTL in seconds",
+        "The new lease.",
+        {JSON: ref("LeaseInfo")},
+        body={
+            JSON: fields("ttl", closed=True, ttl={"type": "number", "minimum": 1, "maximum": 1e9})
+        },
+        needs=WRITE,
+        handler=on_leases(Leases.grant),
     ),
-    Route(
-        CLIENT,
-        "GET /kv",
-        READ,
-        lambda node: ranges.Ranges(node.engine),
-        Operation(
-            "getRange",
-            "Read a range of keys",
-            "A page of items and the `next` key, a count, or with NDJSON one item per line.",
-            {
-                JSON: fields(
-                    items=array(ref("Item")),
-                    revision=NUMBER,
-                    next={"type": ["string", "null"]},
-                    next_base64=TEXT,
-                    count=NUMBER,
-                ),
-                ranges.LINES: TEXT,
-            },
-            ranges.PARAMETERS,
-        ),
+    "POST /leases/renew": ClientRoute(
+        "renewLeases",
+        "Renew leases",
+        "How many were renewed, and which are gone.",
+        {JSON: ref("Renewal")},
+        body={JSON: fields("ids", closed=True, ids=array(LEASE))},
+        idempotency_key=False,
+        needs=WRITE,
+        handler=on_leases(Leases.renew),
     ),
-    Route(
-        CLIENT,
-        "DELETE /kv",
-        WRITE,
-        lambda node: txn.Deletions(node.engine),
-        Operation(
-            "deleteRange",
-            "Delete a range of keys",
-            "The revision and the number of keys deleted.",
-            {JSON: DELETED},
-            txn.BOUNDS,
-            overrides={"limit": (LEASE | {"maximum": 10**18}, "Delete at most this many keys.")},
-        ),
+    "GET /leases/{id}": ClientRoute(
+        "getLease",
+        "Read a lease",
+        "The lease and its keys.",
+        {JSON: ref("LeaseInfo")},
+        ["consistency"],
+        not_found="The lease does not exist.",
+        needs=READ,
+        handler=on_leases(Leases.get),
     ),
-    Route(
-        CLIENT,
-        "POST /kv",
-        WRITE,
-        None,
-        Operation(
-            "postKey",
-            "Write a key and value given as JSON",
-            "The revision of the write.",
-            {JSON: WRITTEN},
-            body={JSON: ref("Post")},
-            errors=[412, 415, 423],
-        ),
+    "DELETE /leases/{id}": ClientRoute(
+        "revokeLease",
+        "Revoke a lease and delete its keys",
+        "Whether the lease existed.",
+        {JSON: ref("Revocation")},
+        needs=WRITE,
+        handler=on_leases(Leases.revoke),
     ),
-    Route(
-        CLIENT,
-        "POST /txn",
-        BY_OPERATION,
-        lambda node: txn.Transactions(node.engine, node.config.limits),
-        Operation(
-            "transact",
-            "Run a transaction",
-            "Whether the comparisons held, and the results of the branch that ran.",
-            {JSON: ref("Outcome")},
-            ["consistency"],
-            overrides={
-                "consistency": (
-                    TEXT,
-                    "`lease` or `eventual`, for a transaction without writes. Otherwise it is "
-                    "linearizable, whatever the node's policy.",
-                )
-            },
-            body={JSON: ref("Transaction")},
-            errors=[423],
-        ),
+    "GET /item/{key}": ClientRoute(
+        "getItem",
+        "Read a key with its metadata",
+        "The value with its revisions, version, lease and remaining TTL.",
+        {JSON: ref("Item")},
+        ["consistency"],
+        not_found=NO_KEY,
+        needs=READ,
+        handler=on_leases(Leases.item),
     ),
-    Route(
-        CLIENT,
-        "POST /puts",
-        WRITE,
-        lambda node: with_problems(Puts(node.engine, node.config.limits, node.guard), "bad_json"),
-        Operation(
-            "putKeys",
-            "Make a first attempt at several independent puts",
-            "The outcome of each. Retry a failed one with `PUT /kv/{key}` and its Idempotency-Key.",
-            {JSON: ref("PutResults")},
-            body={JSON: ref("PutGroup")},
-            idempotency_key=False,
-        ),
+    "GET /watch": ClientRoute(
+        "watch",
+        "Watch a key or a range",
+        "Server-sent events, one per revision.",
+        {watch.EVENTS: TEXT},
+        watch.PARAMETERS,
+        gone="The changes that the watch needs have been compacted.",
+        overrides={"key": (TEXT, "Watch this single key instead of a range.")},
+        needs=WATCH,
+        handler=lambda node: watch.WatchHandler(node.engine, node.max_watches),
     ),
-    Route(
-        CLIENT,
-        "GET /leases",
-        READ_ALL,
-        on_leases(Leases.all),
-        Operation(
-            "listLeases",
-            "List leases",
-            "A page of leases.",
-            {JSON: ref("LeasePage")},
-            ["start", "limit", "consistency"],
-            overrides={"start": (NUMBER, "The lowest lease ID to return.")},
-        ),
+    "GET /limits": ClientRoute(
+        "getLimits",
+        "Read this node's size limits",
+        "The limits, the cluster version and the default read consistency.",
+        {JSON: ref("NodeLimits")},
+        needs=ANY_TOKEN,
+        handler=lambda node: Limits(node.engine, node.config),
     ),
-    Route(
-        CLIENT,
-        "POST /leases",
-        WRITE,
-        on_leases(Leases.grant),
-        Operation(
-            "grantLease",
-            "Grant a lease with a TTL in seconds",
-            "The new lease.",
-            {JSON: ref("LeaseInfo")},
-            body={
-                JSON: fields(
-                    "ttl", closed=True, ttl={"type": "number", "minimum": 1, "maximum": 1e9}
-                )
-            },
-        ),
+    "GET /leader": ClientRoute(
+        "getLeader",
+        "Ask whether this node is the leader",
+        "The node's ID and role, and its leader.",
+        {JSON: ref("NodeRole")},
+        needs=ANY_TOKEN,
+        handler=lambda node: partial(role, node.engine, node.config),
     ),
-    Route(
-        CLIENT,
-        "POST /leases/renew",
-        WRITE,
-        on_leases(Leases.renew),
-        Operation(
-            "renewLeases",
-            "Renew leases",
-            "How many were renewed, and which are gone.",
-            {JSON: ref("Renewal")},
-            body={JSON: fields("ids", closed=True, ids=array(LEASE))},
-            idempotency_key=False,
-        ),
+    "POST /locks/{name}": ClientRoute(
+        "acquireLock",
+        "Take a lock, which is held until its lease ends",
+        "The fencing token.",
+        {JSON: ref("Holder")},
+        body={JSON: fields("lease", closed=True, lease=LEASE, wait=WAIT, holder=HOLDER)},
+        not_found="The lease does not exist.",
+        conflict="The lock is held. The lease keeps its place in the queue.",
+        idempotency_key=False,
+        overrides={"name": (NAME, "The name of the lock, percent-encoded.")},
+        needs=WRITE,
+        handler=on_locks(Locks.acquire, "bad_lock"),
     ),
-    Route(
-        CLIENT,
-        "GET /leases/{id}",
-        READ,
-        on_leases(Leases.get),
-        Operation(
-            "getLease",
-            "Read a lease",
-            "The lease and its keys.",
-            {JSON: ref("LeaseInfo")},
-            ["consistency"],
-            not_found="The lease does not exist.",
-        ),
+    "POST /waiter": ClientRoute(
+        "addWaiter",
+        "Join a lock's queue with a new lease",
+        "The waiter's fencing token, and whether it holds the lock.",
+        {JSON: ref("Waiter")},
+        ["key", "ttl"],
+        {BYTES: TEXT},
+        optional_body=True,
+        errors=[412],
+        overrides={
+            "key": (TEXT, "The waiter's key, `NAME/lock@ID`, with the ID for the new lease."),
+            "ttl": (TTL, "The lease's TTL, in seconds."),
+        },
+        needs=WRITE,
+        handler=on_locks(Locks.join, "bad_query"),
     ),
-    Route(
-        CLIENT,
-        "DELETE /leases/{id}",
-        WRITE,
-        on_leases(Leases.revoke),
-        Operation(
-            "revokeLease",
-            "Revoke a lease and delete its keys",
-            "Whether the lease existed.",
-            {JSON: ref("Revocation")},
-        ),
+    "GET /waiter": ClientRoute(
+        "getWaiter",
+        "Read a waiter's position in a lock's queue",
+        "Whether it is queued, and behind which key.",
+        {JSON: ref("QueuePosition")},
+        ["key", "token"],
+        overrides={
+            "key": (TEXT, "The waiter's key, `NAME/lock@ID`."),
+            "token": (NUMBER, "The waiter's fencing token."),
+        },
+        needs=READ,
+        handler=on_locks(Locks.position, "bad_query"),
     ),
-    Route(
-        CLIENT,
-        "GET /item/{key}",
-        READ,
-        on_leases(Leases.item),
-        Operation(
-            "getItem",
-            "Read a key with its metadata",
-            "The value with its revisions, version, lease and remaining TTL.",
-            {JSON: ref("Item")},
-            ["consistency"],
-            not_found=NO_KEY,
-        ),
+    "GET /machines": ClientRoute(
+        "listMachines",
+        "List the state machines",
+        "Each machine's commands and queries by name.",
+        {
+            JSON: OBJECT
+            | {
+                "additionalProperties": OBJECT
+                | {"additionalProperties": fields("takes changes", takes=TEXT, changes=BOOL)}
+            }
+        },
+        not_found=NO_MACHINES,
+        needs=ANY_TOKEN,
+        handler=lambda node: node.machines.all if node.machines else None,
     ),
-    Route(
-        CLIENT,
-        "GET /watch",
-        WATCH,
-        lambda node: watch.WatchHandler(node.engine, node.max_watches),
-        Operation(
-            "watch",
-            "Watch a key or a range",
-            "Server-sent events, one per revision.",
-            {watch.EVENTS: TEXT},
-            watch.PARAMETERS,
-            gone="The changes that the watch needs have been compacted.",
-            overrides={"key": (TEXT, "Watch this single key instead of a range.")},
-        ),
+    "POST /machines/{machine}/{method}": ClientRoute(
+        "callMachine",
+        "Call a state machine's command or query",
+        "The return value.",
+        {JSON: fields("result", result={})},
+        ["consistency"],
+        # With a union of the two types, OpenAPI Generator writes Go that does not compile.
+        {JSON: {"description": "The arguments: an object by name, or an array by position."}},
+        optional_body=True,
+        errors=[406],
+        not_found=NO_MACHINES,
+        needs=BY_OPERATION,
+        handler=lambda node: node.machines.call if node.machines else None,
     ),
-    Route(
-        CLIENT,
-        "GET /limits",
-        ANY_TOKEN,
-        lambda node: Limits(node.engine, node.config),
-        Operation(
-            "getLimits",
-            "Read this node's size limits",
-            "The limits, the cluster version and the default read consistency.",
-            {JSON: ref("NodeLimits")},
-        ),
+    "GET /openapi.json": ClientRoute(
+        "getOpenApi",
+        "Read this document",
+        "An OpenAPI 3.1 document.",
+        {JSON: OBJECT},
+        needs=PUBLIC,
+        handler=lambda node: describe,
     ),
-    Route(
-        CLIENT,
-        "GET /leader",
-        ANY_TOKEN,
-        lambda node: partial(role, node.engine, node.config),
-        Operation(
-            "getLeader",
-            "Ask whether this node is the leader",
-            "The node's ID and role, and its leader.",
-            {JSON: ref("NodeRole")},
-        ),
-    ),
-    Route(
-        CLIENT,
-        "POST /locks/{name}",
-        WRITE,
-        on_locks(Locks.acquire, "bad_lock"),
-        Operation(
-            "acquireLock",
-            "Take a lock, which is held until its lease ends",
-            "The fencing token.",
-            {JSON: ref("Holder")},
-            body={JSON: fields("lease", closed=True, lease=LEASE, wait=WAIT, holder=HOLDER)},
-            not_found="The lease does not exist.",
-            conflict="The lock is held. The lease keeps its place in the queue.",
-            idempotency_key=False,
-            overrides={"name": (NAME, "The name of the lock, percent-encoded.")},
-        ),
-    ),
-    Route(
-        CLIENT,
-        "POST /waiter",
-        WRITE,
-        on_locks(Locks.join, "bad_query"),
-        Operation(
-            "addWaiter",
-            "Join a lock's queue with a new lease",
-            "The waiter's fencing token, and whether it holds the lock.",
-            {JSON: ref("Waiter")},
-            ["key", "ttl"],
-            {BYTES: TEXT},
-            optional_body=True,
-            errors=[412],
-            overrides={
-                "key": (TEXT, "The waiter's key, `NAME/lock@ID`, with the ID for the new lease."),
-                "ttl": (TTL, "The lease's TTL, in seconds."),
-            },
-        ),
-    ),
-    Route(
-        CLIENT,
-        "GET /waiter",
-        READ,
-        on_locks(Locks.position, "bad_query"),
-        Operation(
-            "getWaiter",
-            "Read a waiter's position in a lock's queue",
-            "Whether it is queued, and behind which key.",
-            {JSON: ref("QueuePosition")},
-            ["key", "token"],
-            overrides={
-                "key": (TEXT, "The waiter's key, `NAME/lock@ID`."),
-                "token": (NUMBER, "The waiter's fencing token."),
-            },
-        ),
-    ),
-    Route(
-        CLIENT,
-        "GET /machines",
-        ANY_TOKEN,
-        lambda node: node.machines.all if node.machines else None,
-        Operation(
-            "listMachines",
-            "List the state machines",
-            "Each machine's commands and queries by name.",
-            {
-                JSON: OBJECT
-                | {
-                    "additionalProperties": OBJECT
-                    | {"additionalProperties": fields("takes changes", takes=TEXT, changes=BOOL)}
-                }
-            },
-            not_found=NO_MACHINES,
-        ),
-    ),
-    Route(
-        CLIENT,
-        "POST /machines/{machine}/{method}",
-        BY_OPERATION,
-        lambda node: node.machines.call if node.machines else None,
-        Operation(
-            "callMachine",
-            "Call a state machine's command or query",
-            "The return value.",
-            {JSON: fields("result", result={})},
-            ["consistency"],
-            # With a union of the two types, OpenAPI Generator writes Go that does not compile.
-            {JSON: {"description": "The arguments: an object by name, or an array by position."}},
-            optional_body=True,
-            errors=[406],
-            not_found=NO_MACHINES,
-        ),
-    ),
-    Route(
-        CLIENT,
-        "GET /openapi.json",
-        PUBLIC,
-        lambda node: describe,
-        Operation("getOpenApi", "Read this document", "An OpenAPI 3.1 document.", {JSON: OBJECT}),
-    ),
+}
+ROUTES = (
+    *(Route(CLIENT, line, route.needs) for line, route in CLIENT_ROUTES.items()),
     Route(HEALTH, "GET /primary", PUBLIC),
     Route(HEALTH, "GET /replica", PUBLIC),
     Route(HEALTH, "GET /ready", PUBLIC),
@@ -500,10 +417,7 @@ ROUTES: tuple[Route, ...] = (
 )
 # These two are keyed by the path up to its first parameter, like a routing table.
 RULES = {(route.port, route.line.partition("{")[0]): route.needs for route in ROUTES}
-TEMPLATES = {
-    path.partition("{")[0]: path
-    for path in (route.line.split()[1] for route in ROUTES if route.port == CLIENT)
-}
+TEMPLATES = {path.partition("{")[0]: path for _, path in map(str.split, CLIENT_ROUTES)}
 
 
 def client_routes(
@@ -519,9 +433,9 @@ def client_routes(
     if admission is not None and node.machines is not None:
         admission.is_query = node.machines.is_query
     table: dict[str, dict[str, Handler]] = {}
-    for route in ROUTES:
+    for line, route in CLIENT_ROUTES.items():
         if route.handler and (handler := route.handler(node)):
-            method, path = route.line.partition("{")[0].split()
+            method, path = line.partition("{")[0].split()
             table.setdefault(path, {})[method] = handler
     table = protected(CLIENT, table, admission)
     table["/kv"]["*"] = lambda _: Problem.METHOD_KV
@@ -556,4 +470,4 @@ def template_of(path: str) -> str:
 @cache
 def description() -> bytes:
     """Return the OpenAPI document of the client port."""
-    return document({route.line: route.operation for route in ROUTES if route.operation}, STRUCTS)
+    return document(CLIENT_ROUTES, STRUCTS)
