@@ -4,12 +4,13 @@ A request is an object with an attribute for every field. The compiled decoder o
 returns a plain object with the attributes of the class here, so `isinstance` does not apply to it.
 A response is a dict of the fields that are set, and its Iterables may be consumed as it is sent.
 
-The order of the fields matters, as it gives their numbers. Both encodings read it from MESSAGES.
+Every class here is a message, except NOT_MESSAGES. The order of the fields matters, as it gives
+their numbers. Both encodings read it from MESSAGES.
 """
 
 from collections.abc import Iterable, Sequence
 from types import UnionType
-from typing import Annotated, TypedDict, TypeVar, get_args, get_origin, get_type_hints
+from typing import Annotated, TypedDict, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -35,20 +36,12 @@ AlarmAction = Annotated[int, "AlarmAction"]
 AlarmType = Annotated[int, "AlarmType"]
 # Protocol Buffers numbers the fields of a message from 1, except for these.
 FIELD_NUMBERS = {("Compare", "range_end"): 64, ("WatchResponse", "events"): 11}
-CLASSES: dict[str, type] = {}  # of all messages, by name
-T = TypeVar("T")
-
-
-def message(definition: type[T]) -> type[T]:
-    CLASSES[definition.__name__] = definition
-    return definition
 
 
 class Request(msgspec.Struct):
     """The base of requests and their parts."""
 
 
-@message
 class Header(TypedDict, total=False):
     cluster_id: int
     member_id: int
@@ -62,7 +55,6 @@ class ResponseFields(TypedDict, total=False):
     header: Header
 
 
-@message
 class KeyValue(TypedDict, total=False):
     key: bytes
     create_revision: int
@@ -73,7 +65,6 @@ class KeyValue(TypedDict, total=False):
 
 
 # --------------------------------------------------------------------------------------------- keys
-@message
 class RangeRequest(Request):
     key: bytes = b""
     range_end: bytes = b""
@@ -90,14 +81,12 @@ class RangeRequest(Request):
     max_create_revision: int = 0
 
 
-@message
 class RangeResponse(ResponseFields, total=False):
     kvs: Iterable[KeyValue]
     more: bool
     count: int
 
 
-@message
 class PutRequest(Request):
     key: bytes = b""
     value: bytes = b""
@@ -107,25 +96,21 @@ class PutRequest(Request):
     ignore_lease: bool = False
 
 
-@message
 class PutResponse(ResponseFields, total=False):
     prev_kv: KeyValue | None
 
 
-@message
 class DeleteRangeRequest(Request):
     key: bytes = b""
     range_end: bytes = b""
     prev_kv: bool = False
 
 
-@message
 class DeleteRangeResponse(ResponseFields, total=False):
     deleted: int
     prev_kvs: Iterable[KeyValue]
 
 
-@message
 class RequestOp(Request):
     request_range: RangeRequest | None = None
     request_put: PutRequest | None = None
@@ -133,7 +118,6 @@ class RequestOp(Request):
     request_txn: "TxnRequest | None" = None
 
 
-@message
 class ResponseOp(TypedDict, total=False):
     response_range: RangeResponse
     response_put: PutResponse
@@ -141,7 +125,6 @@ class ResponseOp(TypedDict, total=False):
     response_txn: "TxnResponse"
 
 
-@message
 class Compare(Request):
     result: CompareResult = 0
     target: CompareTarget = 0
@@ -154,72 +137,60 @@ class Compare(Request):
     range_end: bytes = b""
 
 
-@message
 class TxnRequest(Request):
     compare: Sequence[Compare] = ()
     success: Sequence[RequestOp] = ()
     failure: Sequence[RequestOp] = ()
 
 
-@message
 class TxnResponse(ResponseFields, total=False):
     succeeded: bool
     responses: list[ResponseOp]
 
 
-@message
 class CompactionRequest(Request):
     revision: int = 0
     physical: bool = False
 
 
-@message
 class CompactionResponse(ResponseFields, total=False):
     pass
 
 
 # ------------------------------------------------------------------------------------------- leases
-@message
 class LeaseGrantRequest(Request):
     TTL: int = 0
     ID: int = 0
 
 
-@message
 class LeaseGrantResponse(ResponseFields, total=False):
     ID: int
     TTL: int
     error: str
 
 
-@message
 class LeaseRevokeRequest(Request):
     ID: int = 0
 
 
-@message
 class LeaseRevokeResponse(ResponseFields, total=False):
     pass
 
 
-@message
 class LeaseKeepAliveRequest(Request):
     ID: int = 0
 
 
-@message
 class LeaseKeepAliveResponse(ResponseFields, total=False):
     ID: int
     TTL: int | None
 
 
-@message
 class LeaseTimeToLiveRequest(Request):
     ID: int = 0
     keys: bool = False
 
 
-@message
 class LeaseTimeToLiveResponse(ResponseFields, total=False):
     ID: int
     TTL: int
@@ -227,23 +198,19 @@ class LeaseTimeToLiveResponse(ResponseFields, total=False):
     keys: list[bytes]
 
 
-@message
 class LeaseLeasesRequest(Request):
     pass
 
 
-@message
 class LeaseStatus(TypedDict, total=False):
     ID: int
 
 
-@message
 class LeaseLeasesResponse(ResponseFields, total=False):
     leases: Iterable[LeaseStatus]
 
 
 # ------------------------------------------------------------------------------------------ watches
-@message
 class WatchCreateRequest(Request):
     key: bytes = b""
     range_end: bytes = b""
@@ -255,31 +222,26 @@ class WatchCreateRequest(Request):
     fragment: bool = False
 
 
-@message
 class WatchCancelRequest(Request):
     watch_id: int = 0
 
 
-@message
 class WatchProgressRequest(Request):
     pass
 
 
-@message
 class WatchRequest(Request):
     create_request: WatchCreateRequest | None = None
     cancel_request: WatchCancelRequest | None = None
     progress_request: WatchProgressRequest | None = None
 
 
-@message
 class Event(TypedDict, total=False):
     type: EventType
     kv: KeyValue
     prev_kv: KeyValue
 
 
-@message
 class WatchResponse(ResponseFields, total=False):
     watch_id: int
     created: bool
@@ -291,7 +253,6 @@ class WatchResponse(ResponseFields, total=False):
 
 
 # ----------------------------------------------------------------------------------- authentication
-@message
 class AuthenticateRequest(Request):
     name: str = ""
     password: str = ""
@@ -300,34 +261,28 @@ class AuthenticateRequest(Request):
         return "<AuthenticateRequest>"
 
 
-@message
 class AuthenticateResponse(ResponseFields, total=False):
     token: str
 
 
 # ------------------------------------------------------------------------------ locks and elections
-@message
 class LockRequest(Request):
     name: bytes = b""
     lease: int = 0
 
 
-@message
 class LockResponse(ResponseFields, total=False):
     key: bytes
 
 
-@message
 class UnlockRequest(Request):
     key: bytes = b""
 
 
-@message
 class UnlockResponse(ResponseFields, total=False):
     pass
 
 
-@message
 class LeaderKey(Request):
     name: bytes = b""
     key: bytes = b""
@@ -344,69 +299,57 @@ class LeaderKeyFields(TypedDict):
     lease: int
 
 
-@message
 class CampaignRequest(Request):
     name: bytes = b""
     lease: int = 0
     value: bytes = b""
 
 
-@message
 class CampaignResponse(ResponseFields, total=False):
     leader: Annotated[LeaderKeyFields, "LeaderKey"]
 
 
-@message
 class ProclaimRequest(Request):
     leader: LeaderKey | None = None
     value: bytes = b""
 
 
-@message
 class ProclaimResponse(ResponseFields, total=False):
     pass
 
 
-@message
 class LeaderRequest(Request):
     name: bytes = b""
 
 
-@message
 class LeaderResponse(ResponseFields, total=False):
     kv: KeyValue
 
 
-@message
 class ResignRequest(Request):
     leader: LeaderKey | None = None
 
 
-@message
 class ResignResponse(ResponseFields, total=False):
     pass
 
 
 # -------------------------------------------------------------------------------------- the cluster
-@message
 class AlarmRequest(Request):
     action: AlarmAction = 0
     memberID: int = 0
     alarm: AlarmType = 0
 
 
-@message
 class AlarmMember(TypedDict, total=False):
     memberID: int
     alarm: AlarmType
 
 
-@message
 class AlarmResponse(ResponseFields, total=False):
     alarms: list[AlarmMember]
 
 
-@message
 class MemberListRequest(Request):
     pass
 
@@ -417,7 +360,6 @@ class MemberListCall(Request):
     secure: bool  # it uses TLS
 
 
-@message
 class Member(TypedDict, total=False):
     ID: int
     name: str
@@ -426,17 +368,14 @@ class Member(TypedDict, total=False):
     isLearner: bool
 
 
-@message
 class MemberListResponse(ResponseFields, total=False):
     members: list[Member]
 
 
-@message
 class StatusRequest(Request):
     pass
 
 
-@message
 class StatusResponse(ResponseFields, total=False):
     version: str
     dbSize: int
@@ -449,12 +388,10 @@ class StatusResponse(ResponseFields, total=False):
     isLearner: bool
 
 
-@message
 class HealthCheckRequest(Request):
     service: str = ""
 
 
-@message
 class HealthCheckResponse(TypedDict, total=False):
     status: int
 
@@ -478,6 +415,12 @@ def name_of(annotation: object) -> str:
     return SCALARS.get(annotation, annotation.__name__)
 
 
+NOT_MESSAGES = (Request, ResponseFields, LeaderKeyFields, MemberListCall)
+CLASSES = {
+    name: each
+    for name, each in globals().items()
+    if isinstance(each, type) and each.__module__ == __name__ and each not in NOT_MESSAGES
+}
 MESSAGES = {
     name: {
         field: kind_of(annotation)
