@@ -54,6 +54,7 @@ T = TypeVar("T")
 R = TypeVar("R", bound="ResponseFields")
 KV = "/etcdserverpb.KV"
 LEASE = "/etcdserverpb.Lease"
+MAINTENANCE = "/etcdserverpb.Maintenance"
 ELECTION = "/v3electionpb.Election"
 # How many calls that may read many keys run at once. Further ones wait, which bounds the memory.
 AT_ONCE = {"Range": 16, "Txn": 256, "DeleteRange": 256, "LeaseLeases": 4, "LeaseTimeToLive": 64}
@@ -87,13 +88,17 @@ class Kind(Enum):
 class Method:
     """One call of the API. `message` names its request and response, without those words."""
 
-    grpc_path: str
+    service: str
+    name: str
     json_path: str
-    message: str
     handler: Callable[..., Any] | None = None  # REPEATED: takes a list, and yields the responses
     kind: Kind = Kind.UNARY
+    message: str = ""  # if it differs from `name`
 
     def __post_init__(self) -> None:
+        self.grpc_path = f"{self.service}/{self.name}"
+        self.rule = RULES[ETCD, f"POST /v3/{self.json_path}"]
+        self.message = self.message or self.name
         self.request = f"{self.message}Request"
         self.response = f"{self.message}Response"
 
@@ -118,58 +123,29 @@ class Operations:
         self.elections = elections = Elections(engine, keys, locks)
         members = Members(node, config)
         self.methods = [
-            Method(f"{KV}/Range", "kv/range", "Range", keys.range),
-            Method(f"{KV}/Put", "kv/put", "Put", keys.put),
-            Method(f"{KV}/DeleteRange", "kv/deleterange", "DeleteRange", keys.delete),
-            Method(f"{KV}/Txn", "kv/txn", "Txn", keys.txn),
-            Method(f"{KV}/Compact", "kv/compaction", "Compaction", keys.compact),
-            Method("/etcdserverpb.Watch/Watch", "watch", "Watch", kind=Kind.WATCH),
-            Method(f"{LEASE}/LeaseGrant", "lease/grant", "LeaseGrant", leases.grant),
-            Method(f"{LEASE}/LeaseRevoke", "lease/revoke", "LeaseRevoke", leases.revoke),
-            Method(
-                f"{LEASE}/LeaseKeepAlive",
-                "lease/keepalive",
-                "LeaseKeepAlive",
-                leases.keep_alive,
-                Kind.REPEATED,
-            ),
-            Method(
-                f"{LEASE}/LeaseTimeToLive",
-                "lease/timetolive",
-                "LeaseTimeToLive",
-                leases.time_to_live,
-            ),
-            Method(f"{LEASE}/LeaseLeases", "lease/leases", "LeaseLeases", leases.all),
-            Method("/v3lockpb.Lock/Lock", "lock/lock", "Lock", locks.lock, Kind.BLOCKING),
-            Method("/v3lockpb.Lock/Unlock", "lock/unlock", "Unlock", locks.unlock),
-            Method(
-                f"{ELECTION}/Campaign",
-                "election/campaign",
-                "Campaign",
-                elections.campaign,
-                Kind.BLOCKING,
-            ),
-            Method(f"{ELECTION}/Proclaim", "election/proclaim", "Proclaim", elections.proclaim),
-            Method(f"{ELECTION}/Leader", "election/leader", "Leader", elections.leader),
-            Method(f"{ELECTION}/Observe", "election/observe", "Leader", kind=Kind.OBSERVE),
-            Method(f"{ELECTION}/Resign", "election/resign", "Resign", elections.resign),
-            Method(
-                "/etcdserverpb.Cluster/MemberList", "cluster/member/list", "MemberList", members.all
-            ),
-            Method(
-                "/etcdserverpb.Maintenance/Status", "maintenance/status", "Status", members.status
-            ),
-            Method("/etcdserverpb.Maintenance/Alarm", "maintenance/alarm", "Alarm", members.alarms),
-            Method(
-                "/etcdserverpb.Auth/Authenticate",
-                "auth/authenticate",
-                "Authenticate",
-                self.authenticate,
-            ),
+            Method(KV, "Range", "kv/range", keys.range),
+            Method(KV, "Put", "kv/put", keys.put),
+            Method(KV, "DeleteRange", "kv/deleterange", keys.delete),
+            Method(KV, "Txn", "kv/txn", keys.txn),
+            Method(KV, "Compact", "kv/compaction", keys.compact, message="Compaction"),
+            Method("/etcdserverpb.Watch", "Watch", "watch", kind=Kind.WATCH),
+            Method(LEASE, "LeaseGrant", "lease/grant", leases.grant),
+            Method(LEASE, "LeaseRevoke", "lease/revoke", leases.revoke),
+            Method(LEASE, "LeaseKeepAlive", "lease/keepalive", leases.keep_alive, Kind.REPEATED),
+            Method(LEASE, "LeaseTimeToLive", "lease/timetolive", leases.time_to_live),
+            Method(LEASE, "LeaseLeases", "lease/leases", leases.all),
+            Method("/v3lockpb.Lock", "Lock", "lock/lock", locks.lock, Kind.BLOCKING),
+            Method("/v3lockpb.Lock", "Unlock", "lock/unlock", locks.unlock),
+            Method(ELECTION, "Campaign", "election/campaign", elections.campaign, Kind.BLOCKING),
+            Method(ELECTION, "Proclaim", "election/proclaim", elections.proclaim),
+            Method(ELECTION, "Leader", "election/leader", elections.leader),
+            Method(ELECTION, "Observe", "election/observe", kind=Kind.OBSERVE, message="Leader"),
+            Method(ELECTION, "Resign", "election/resign", elections.resign),
+            Method("/etcdserverpb.Cluster", "MemberList", "cluster/member/list", members.all),
+            Method(MAINTENANCE, "Status", "maintenance/status", members.status),
+            Method(MAINTENANCE, "Alarm", "maintenance/alarm", members.alarms),
+            Method("/etcdserverpb.Auth", "Authenticate", "auth/authenticate", self.authenticate),
         ]
-        self.rules = {
-            method.json_path: RULES[ETCD, f"POST /v3/{method.json_path}"] for method in self.methods
-        }
 
     def serve(
         self,
@@ -206,7 +182,7 @@ class Operations:
     async def call(self, method: Method, request: EtcdRequest, caller: Caller) -> ResponseFields:
         """Return the response to a request of a UNARY or BLOCKING method."""
         assert method.handler is not None
-        if caller is not UNRESTRICTED and self.rules[method.json_path].by_key:
+        if caller is not UNRESTRICTED and method.rule.by_key:
             CHECKS[method.message](caller, request)
         handler = method.handler
         found: ResponseFields = await (
@@ -251,7 +227,7 @@ class Operations:
     async def admit(self, method: Method, request: Request, *, stale: bool) -> Caller:
         """Return the caller if it meets the method's rule, or raise EtcdError, AccessError or
         UnavailableError. For `stale`, see `Admission.identify`."""
-        rule = self.rules[method.json_path]
+        rule = method.rule
         if self.admission is None or rule.public:
             return UNRESTRICTED
         if not self.requires_token and request.current_caller() is UNRESTRICTED:
