@@ -272,7 +272,8 @@ def test_keys_only_does_not_count_values_and_reads_skip_the_log(tmp_path: Path) 
                 driver=port.engine._driver,
                 overview=lambda: {"members": []},
             )
-            assert int((await Members(node, port.engine.config).status(None))["dbSize"]) > 1 << 20
+            found = await Members(node, port.engine.config).status(None, UNRESTRICTED)
+            assert int(found["dbSize"]) > 1 << 20
 
     run(main())
 
@@ -362,11 +363,11 @@ async def handover_steps(engine: Engine, waiters: int) -> int:
         steps.append(0)
         sys.settrace(trace)
         try:
-            await locks.unlock(SimpleNamespace(**held))
+            await locks.unlock(SimpleNamespace(**held), UNRESTRICTED)
             held = await task
         finally:
             sys.settrace(None)
-    await locks.unlock(SimpleNamespace(**held))
+    await locks.unlock(SimpleNamespace(**held), UNRESTRICTED)
     assert not locks.queues
     return min(steps[:9])
 

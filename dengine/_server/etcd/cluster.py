@@ -14,6 +14,7 @@ from dengine.errors import Error, OverloadedError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
+    from dengine._core.http.access import Caller
     from dengine._node.node import Node
     from dengine._server.etcd.messages import (
         AlarmMember,
@@ -52,7 +53,7 @@ class Members:
             for id, host in hosts.items()
         }
 
-    async def all(self, request: MemberListCall) -> MemberListResponse:
+    async def all(self, request: MemberListCall, _: Caller) -> MemberListResponse:
         """List the members. Clients switch to these URLs, so with tls.mixed they must have the
         scheme of the client's connection."""
         urls = self.urls("https" if request.secure else "http")
@@ -69,7 +70,7 @@ class Members:
             ]
         }
 
-    async def status(self, _: StatusRequest) -> StatusResponse:
+    async def status(self, request: StatusRequest, _: Caller) -> StatusResponse:
         state = self.node.status()
         size = status.next_snapshot(self.node.driver)
         return {
@@ -86,7 +87,7 @@ class Members:
             ),
         }
 
-    async def alarms(self, request: AlarmRequest) -> AlarmResponse:
+    async def alarms(self, request: AlarmRequest, _: Caller) -> AlarmResponse:
         """List the alarms of this node."""
         if request.action != GET:
             raise EtcdError(

@@ -78,7 +78,7 @@ class Elections:
         exists = Compare(key=leader.key, target=BY_CREATE, create_revision=leader.rev or -1)
         return await self.keys.txn(TxnRequest(compare=[exists], success=[operation]), caller)
 
-    async def leader(self, request: LeaderRequest) -> LeaderResponse:
+    async def leader(self, request: LeaderRequest, _: Caller) -> LeaderResponse:
         revision, row = await self.oldest(request.name + b"/")
         if row is None:
             raise EtcdError(UNKNOWN, "election: no leader")

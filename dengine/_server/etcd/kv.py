@@ -103,7 +103,7 @@ class Keys:
         self.limits = limits
         self.max_operations = max_operations  # in each list of a transaction
 
-    def range(self, request: RangeRequest) -> Awaitable[RangeResponse]:
+    def range(self, request: RangeRequest, _: Caller) -> Awaitable[RangeResponse]:
         return read_range(self.engine, request)
 
     async def put(self, request: PutRequest, caller: Caller) -> PutResponse:
@@ -153,7 +153,7 @@ class Keys:
             "being modified concurrently; nothing was changed, try again",
         )
 
-    async def compact(self, request: CompactionRequest) -> CompactionResponse:
+    async def compact(self, request: CompactionRequest, _: Caller) -> CompactionResponse:
         if request.revision < 0:
             raise compacted()
         if refusal := await history.compact(self.engine, max(0, request.revision - 1)):

@@ -75,7 +75,7 @@ class Leases:
     def __init__(self, engine: EngineBase) -> None:
         self.engine = engine
 
-    async def grant(self, request: LeaseGrantRequest) -> LeaseGrantResponse:
+    async def grant(self, request: LeaseGrantRequest, _: Caller) -> LeaseGrantResponse:
         if request.TTL > MAX_TTL_S:
             raise EtcdError(OUT_OF_RANGE, "etcdserver: too large lease TTL")
         if request.ID < 0:
@@ -124,7 +124,7 @@ class Leases:
             "keys": keys if request.keys else [],
         }
 
-    async def all(self, _: LeaseLeasesRequest) -> LeaseLeasesResponse:
+    async def all(self, request: LeaseLeasesRequest, _: Caller) -> LeaseLeasesResponse:
         ids: list[int] = []
         await gate.read(self.engine, "linearizable", lambda _: gate.LARGE)
         while True:

@@ -122,7 +122,7 @@ class Locks:
         )
         self.engine._commit(write).add_done_callback(lambda done: done.exception())
 
-    async def unlock(self, request: UnlockRequest) -> UnlockResponse:
+    async def unlock(self, request: UnlockRequest, _: Caller) -> UnlockResponse:
         if not request.key:
             raise no_key()
         await self.engine.delete(request.key)

@@ -1,7 +1,7 @@
 """The operations of etcd's API, and who may call them.
 
-An operation takes a decoded request and returns the fields of its response. It does not deal with
-JSON, Protocol Buffers or HTTP.
+An operation takes a decoded request and returns the fields of its response. It also takes the
+caller, to authorize the leases that it uses. It does not deal with JSON, Protocol Buffers or HTTP.
 """
 
 from __future__ import annotations
@@ -60,20 +60,6 @@ ELECTION = "/v3electionpb.Election"
 AT_ONCE = {"Range": 16, "Txn": 256, "DeleteRange": 256, "LeaseLeases": 4, "LeaseTimeToLive": 64}
 REPEATABLE = frozenset(("Range", "Leader", "LeaseLeases", "LeaseTimeToLive"))  # they only read
 WAIT_S = 30.0  # for memory; long, since few etcd clients retry
-# The handlers of these messages also take the caller, to authorize the leases that they use.
-TAKES_CALLER = frozenset(
-    (
-        "Put",
-        "DeleteRange",
-        "Txn",
-        "LeaseRevoke",
-        "LeaseTimeToLive",
-        "Lock",
-        "Campaign",
-        "Proclaim",
-        "Resign",
-    )
-)
 
 
 class Kind(Enum):
@@ -184,10 +170,7 @@ class Operations:
         assert method.handler is not None
         if caller is not UNRESTRICTED and method.rule.by_key:
             CHECKS[method.message](caller, request)
-        handler = method.handler
-        found: ResponseFields = await (
-            handler(request, caller) if method.message in TAKES_CALLER else handler(request)
-        )
+        found: ResponseFields = await method.handler(request, caller)
         return self.with_header(found)
 
     async def call_each(
@@ -242,7 +225,7 @@ class Operations:
             raise EtcdError(INVALID, "etcdserver: user name is empty")
         raise invalid_token()
 
-    async def authenticate(self, request: AuthenticateRequest) -> AuthenticateResponse:
+    async def authenticate(self, request: AuthenticateRequest, _: Caller) -> AuthenticateResponse:
         """Return the token for a login. It is the same as on the other ports, and never expires."""
         password = request.password
         token = password if "." in password else f"{request.name}.{password}"
