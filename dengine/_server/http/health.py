@@ -13,7 +13,7 @@ import time
 from collections.abc import AsyncGenerator, Callable, Mapping, Set
 from functools import partial
 from inspect import isawaitable
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 from dengine._core.calls.engine import EngineBase
 from dengine._core.http.response import Problem, title
@@ -33,7 +33,7 @@ from dengine._server.http.handler import (
     error_response,
     problem_response,
 )
-from dengine._server.http.metrics import CONTENT_TYPE, Metrics, Requests, Status
+from dengine._server.http.metrics import CONTENT_TYPE, Metrics
 from dengine._server.http.page import Page, with_sign_in
 from dengine._server.http.ranges import flag
 from dengine._server.http.routes import Respond, Routes, Table
@@ -44,6 +44,7 @@ from dengine.errors import Error, OutcomeUnknownError, RequestError
 
 if TYPE_CHECKING:
     from dengine._model.node_status import AdminStatus, TlsStatus
+    from dengine._node.node import Node
 
 REQUEST_BYTES = 8192  # limit for a whole request; health checks are much smaller
 CONNECTIONS = 128  # enough for a few checkers with one connection each
@@ -72,36 +73,13 @@ CHANGES = ("add", "promote", "remove", "replace")  # membership changes
 BOOLEANS = {"": "0", "false": "0", "no": "0", "true": "1", "yes": "1"}
 
 
-class Node(Status, Protocol):
-    """The node interface that the health port uses."""
-
-    def is_primary(self) -> bool: ...
-
-    def is_replica(self) -> bool: ...
-
-    def is_ready(self) -> bool: ...
-
-    async def take_snapshot(self) -> None: ...
-
-    def newest_snapshot(self) -> str: ...
-
-    @property
-    def files(self) -> Files: ...
-
-    async def transfer(self, to: int = 0) -> int: ...
-
-    async def change_members(
-        self, what: str, node: int, address: str = "", *, promote: bool = False
-    ) -> None: ...
-
-
 class Health:
     """The health port's routes, and the protocol factory for its listener."""
 
     def __init__(
         self,
         node: Node,
-        http: Requests | None,
+        http: HttpServer | None,
         names: Set[str] = frozenset(),
         engine: EngineBase | None = None,
         admission: Admission | None = None,

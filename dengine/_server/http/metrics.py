@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from itertools import accumulate
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import (
@@ -19,8 +19,9 @@ from prometheus_client.utils import floatToGoString
 from dengine.version import VERSION
 
 if TYPE_CHECKING:
-    from dengine._model.node_status import Histogram, NodeStatus, Overview
-    from dengine._security.tls import Identity
+    from dengine._core.http.server import HttpServer
+    from dengine._model.node_status import Histogram, NodeStatus
+    from dengine._node.node import Node
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 ROLES = ("leader", "follower", "candidate", "precandidate")
@@ -109,30 +110,10 @@ LATENCY = {
 }
 
 
-class Requests(Protocol):
-    """The HTTP server interface that the metrics use."""
-
-    @property
-    def connections(self) -> int: ...
-
-    def requests(self) -> dict[tuple[str, int, str], int]: ...
-
-
-class Status(Protocol):
-    """The node interface that the metrics use."""
-
-    @property
-    def identity(self) -> Identity | None: ...
-
-    def status(self) -> NodeStatus: ...
-
-    def overview(self) -> Overview: ...
-
-
 class Metrics(Collector):
     """The collector for one node. `text()` returns the body of GET /metrics."""
 
-    def __init__(self, node: Status, http: Requests | None) -> None:
+    def __init__(self, node: Node, http: HttpServer | None) -> None:
         self.node = node
         self.http = http
         self.registry = CollectorRegistry()
