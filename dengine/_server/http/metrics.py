@@ -20,7 +20,7 @@ from dengine.version import VERSION
 
 if TYPE_CHECKING:
     from dengine._core.http.server import HttpServer
-    from dengine._model.node_status import Histogram, NodeStatus
+    from dengine._model.node_status import Histogram
     from dengine._node.node import Node
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -123,18 +123,15 @@ class Metrics(Collector):
     def text(self) -> bytes:
         return generate_latest(self.registry)
 
-    def describe(self) -> list[Metric]:
-        return []
-
     def collect(self) -> Iterator[Metric]:
         status = self.node.overview()
         counters = status["counters"]
         values: dict[str, object] = {**status, **counters}
-        yield labelled("build_info", "1 for the running version.", {(VERSION,): 1}, "version")
+        yield labelled("build_info", "1 for the running version.", {VERSION: 1}, "version")
         yield labelled(
             "role",
             "1 for this node's current role.",
-            {(name,): status["role"] == name for name in ROLES},
+            {name: status["role"] == name for name in ROLES},
             "role",
         )
         for name, help_text in GAUGES.items():
@@ -153,7 +150,11 @@ class Metrics(Collector):
                 "Free space on the disk of the data directory.",
                 value=free,
             )
-        yield from members(status)
+        peers = {str(member["id"]): 0 for member in status["unreached"]}
+        peers |= {str(node): 1 for node in status["connected"]}
+        yield labelled(
+            "connected", "1 for each connected peer, 0 for each unreachable one.", peers, "node"
+        )
         for name, value in counters.items():
             if name in CURRENT:
                 yield GaugeMetricFamily(f"dengine_{name}", CURRENT[name], value=value)
@@ -165,7 +166,7 @@ class Metrics(Collector):
             yield labelled(
                 "tls_certificate_expiry_timestamp_seconds",
                 "Expiry of the certificate in this file, as Unix time.",
-                {(file,): at for file, at in identity.contexts.expires.items()},
+                identity.contexts.expires,
                 "file",
             )
         yield from self.http_metrics()
@@ -182,15 +183,6 @@ class Metrics(Collector):
         yield GaugeMetricFamily(
             "dengine_http_connections", "Open HTTP connections.", value=self.http.connections
         )
-
-
-def members(status: NodeStatus) -> Iterator[Metric]:
-    """Yield metrics about the other members, as seen from this node."""
-    seen: dict[tuple[str, ...], float] = {(str(member["id"]),): 0 for member in status["unreached"]}
-    seen |= {(str(node),): 1 for node in status["connected"]}
-    yield labelled(
-        "connected", "1 for each connected peer, 0 for each unreachable one.", seen, "node"
-    )
 
 
 def in_base_units(values: Mapping[str, object]) -> Iterator[Metric]:
@@ -212,12 +204,10 @@ def histograms(latency: Mapping[str, Histogram]) -> Iterator[Metric]:
         )
 
 
-def labelled(
-    name: str, help_text: str, values: Mapping[tuple[str, ...], float], *labels: str
-) -> Metric:
-    metric = GaugeMetricFamily(f"dengine_{name}", help_text, labels=labels)
+def labelled(name: str, help_text: str, values: Mapping[str, float], label: str) -> Metric:
+    metric = GaugeMetricFamily(f"dengine_{name}", help_text, labels=[label])
     for named, value in values.items():
-        metric.add_metric(named, value)
+        metric.add_metric([named], value)
     return metric
 
 
