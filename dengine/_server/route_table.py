@@ -20,7 +20,7 @@ from dengine._server.http.admission import ANY_TOKEN, BY_OPERATION, PUBLIC, Admi
 from dengine._server.http.handler import Handler, Request, Response, with_problems
 from dengine._server.http.leader import NodeRole, role
 from dengine._server.http.leases import LeaseInfo, LeasePage, Leases, Renewal, Revocation, only_post
-from dengine._server.http.limits import Limits, NodeLimits
+from dengine._server.http.limits import NodeLimits, node_limits
 from dengine._server.http.locks import Holder, Locks, QueuePosition, Waiter, only_acquire
 from dengine._server.http.machines import Machines
 from dengine._server.http.openapi import (
@@ -162,7 +162,7 @@ CLIENT_ROUTES = {
         txn.BOUNDS,
         overrides={"limit": (LEASE | {"maximum": 10**18}, "Delete at most this many keys.")},
         needs=WRITE,
-        handler=lambda node: txn.Deletions(node.engine),
+        handler=lambda node: partial(txn.delete_range, node.engine),
     ),
     "POST /kv": ClientRoute(
         "postKey",
@@ -189,7 +189,7 @@ CLIENT_ROUTES = {
         body={JSON: ref("Transaction")},
         errors=[423],
         needs=BY_OPERATION,
-        handler=lambda node: txn.Transactions(node.engine, node.config.limits),
+        handler=lambda node: partial(txn.transact, node.engine, node.config.limits),
     ),
     "POST /puts": ClientRoute(
         "putKeys",
@@ -279,7 +279,7 @@ CLIENT_ROUTES = {
         "The limits, the cluster version and the default read consistency.",
         {JSON: ref("NodeLimits")},
         needs=ANY_TOKEN,
-        handler=lambda node: Limits(node.engine, node.config),
+        handler=lambda node: partial(node_limits, node.engine, node.config),
     ),
     "GET /leader": ClientRoute(
         "getLeader",

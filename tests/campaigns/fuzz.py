@@ -36,7 +36,7 @@ from dengine._server.etcd.gateway import Gateway
 from dengine._server.etcd.messages import ENUMS, MESSAGES
 from dengine._server.http.handler import Request, Response, with_problems
 from dengine._server.http.puts import Puts
-from dengine._server.http.txn import Transactions
+from dengine._server.http.txn import transact
 from dengine.config._schema import Etcd, Limits
 
 INPUTS = 300  # per round
@@ -180,7 +180,7 @@ async def txn(rng: random.Random, engine: Engine) -> bool:
     headers = {"idempotency-key": str(rng.random())} if rng.random() < 0.3 else {}
     request = Request("POST", "/txn", "", headers, body_of(rng, transaction(rng)))
     gate.begin(request, request.path)
-    return await accepted(await Transactions(engine, LIMITS)(request))
+    return await accepted(await transact(engine, LIMITS, request))
 
 
 async def puts(rng: random.Random, engine: Engine) -> bool:

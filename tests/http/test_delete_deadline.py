@@ -22,7 +22,7 @@ def test_commits_extend_the_deadline_but_a_pause_does_not(tmp_path, monkeypatch)
             await engine.update({"k1": "v", "k2": "v"})
             write_expires_ms.set(40_000)
             gate.begin(request := Request("DELETE", "/kv", "prefix=k", {}, b""), request.path)
-            await txn.Deletions(engine)(request)
+            await txn.delete_range(engine, request)
 
     monkeypatch.setattr("dengine._api.deletions.DELETE_CHUNK", 1)
     monkeypatch.setattr(txn, "commit", slow_commit)

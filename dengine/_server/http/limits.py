@@ -32,25 +32,19 @@ class NodeLimits(msgspec.Struct):
     unavailable: str | None = None
 
 
-class Limits:
-    """Handler for GET /limits. Clients call it for a deadline, and before they grow a batch."""
-
-    def __init__(self, engine: EngineBase, config: Config) -> None:
-        self.engine = engine
-        self.config = config
-
-    def __call__(self, request: Request) -> Response:
-        state = status.report(self.engine._driver)
-        limits = NodeLimits(
-            self.config.limits.key_bytes,
-            self.config.limits.value_bytes,
-            self.config.http.max_body_bytes,
-            state["level"],
-            self.config.raft.read_consistency.default_consistency,
-            unavailable=state["unavailable"],
-        )
-        headers = {"Dengine-Revision": str(state["revision"])}
-        if (now_ms := self.engine._driver.requests.deadlines.current_ms()) is not None:
-            valid_ms, reuse_ms = deadline_times(self.config.http.idempotency_retention_ms)
-            headers["Dengine-Deadline"] = f"{now_ms + valid_ms}; max-age={reuse_ms // 1000}"
-        return Response(msgspec.json.encode(limits), headers=headers)
+def node_limits(engine: EngineBase, config: Config, _: Request) -> Response:
+    """Serve GET /limits. Clients call it for a deadline, and before they grow a batch."""
+    state = status.report(engine._driver)
+    limits = NodeLimits(
+        config.limits.key_bytes,
+        config.limits.value_bytes,
+        config.http.max_body_bytes,
+        state["level"],
+        config.raft.read_consistency.default_consistency,
+        unavailable=state["unavailable"],
+    )
+    headers = {"Dengine-Revision": str(state["revision"])}
+    if (now_ms := engine._driver.requests.deadlines.current_ms()) is not None:
+        valid_ms, reuse_ms = deadline_times(config.http.idempotency_retention_ms)
+        headers["Dengine-Deadline"] = f"{now_ms + valid_ms}; max-age={reuse_ms // 1000}"
+    return Response(msgspec.json.encode(limits), headers=headers)

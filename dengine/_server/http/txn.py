@@ -57,102 +57,92 @@ USUAL_QUERIES: dict[str, Consistency] = {  # quicker than `parse_query`
 }
 
 
-class Transactions:
-    """Handler for POST /txn."""
+async def transact(engine: EngineBase, limits: Limits, request: Request) -> Response:
+    """Serve POST /txn."""
+    try:
+        check_conditions(request, "put the condition in `compare` instead")
+        consistency = USUAL_QUERIES.get(request.query) or parse_query(request.query)
+        # A batch is decoded faster, and the trip to a thread would take half as long again.
+        if len(request.body) <= INLINE_BYTES * (4 if request.body.startswith(PUTS) else 1):
+            then, otherwise, command, deletes = parse(request, limits)
+        else:
+            then, otherwise, command, deletes = await asyncio.to_thread(parse, request, limits)
+        if is_read_only(command):
+            idempotency_key(request)  # a retry reads again, but the key must be valid
+            result = await gate.evaluate(engine, consistency, command)
+        else:
+            result = await commit(engine, request, command)
+            if deletes:
+                note_deletions(then if result.succeeded else otherwise, result.results)
+    except Error as error:
+        if isinstance(error, TooLargeError) and error.outcome not in OUTCOMES:
+            return problem_response(f"{sentence(str(error))}.", "transaction_too_large", 413)
+        return error_response(error, "bad_json")
+    parts = response_parts(then, otherwise, *result)
+    return Response(
+        parts[0] if len(parts) == 1 else body_of(map(encode_part, parts)),
+        headers={"Dengine-Revision": str(result.revision)},
+        calls=as_gets(result) if "dengine-combined" in request.headers else {},
+    )
 
-    def __init__(self, engine: EngineBase, limits: Limits) -> None:
-        self.engine = engine
-        self.limits = limits
 
-    async def __call__(self, request: Request) -> Response:
-        try:
-            check_conditions(request, "put the condition in `compare` instead")
-            consistency = USUAL_QUERIES.get(request.query) or parse_query(request.query)
-            # A batch is decoded faster, and the trip to a thread would take half as long again.
-            if len(request.body) <= INLINE_BYTES * (4 if request.body.startswith(PUTS) else 1):
-                then, otherwise, command, deletes = self.parse(request)
-            else:
-                then, otherwise, command, deletes = await asyncio.to_thread(self.parse, request)
-            if is_read_only(command):
-                idempotency_key(request)  # a retry reads again, but the key must be valid
-                result = await gate.evaluate(self.engine, consistency, command)
-            else:
-                result = await commit(self.engine, request, command)
-                if deletes:
-                    note_deletions(then if result.succeeded else otherwise, result.results)
-        except Error as error:
-            if isinstance(error, TooLargeError) and error.outcome not in OUTCOMES:
-                return problem_response(f"{sentence(str(error))}.", "transaction_too_large", 413)
-            return error_response(error, "bad_json")
-        parts = response_parts(then, otherwise, *result)
-        return Response(
-            parts[0] if len(parts) == 1 else body_of(map(encode_part, parts)),
-            headers={"Dengine-Revision": str(result.revision)},
-            calls=as_gets(result) if "dengine-combined" in request.headers else {},
+def parse(request: Request, limits: Limits) -> tuple[Operations, Operations, bytes, bool]:
+    """Validate and authorize it. Return its branches, its command and whether it may delete."""
+    deletes = False
+    try:
+        if (parts := read_puts(body := without_bom(request.body))) is None:
+            check_json_size(body)
+            parts, deletes = read_txn(body), b'"delete' in body
+        compare, then, otherwise = parts
+    except (ValueError, RecursionError) as error:
+        raise RequestError(
+            f"the body is not valid JSON: {error}; nothing was changed. Send an "
+            f"object such as {EXAMPLE}"
+        ) from None
+    command = build_txn(compare, then, otherwise)
+    authorize_txn(request.caller, compare, then, otherwise)
+    check_puts(command, limits.key_bytes, limits.value_bytes)
+    return then, otherwise, command, deletes
+
+
+async def delete_range(engine: EngineBase, request: Request) -> Response:
+    """Serve DELETE /kv."""
+    revisions: list[int] = []  # of the commits so far
+    counts: list[int] = []  # of the keys that they deleted
+
+    async def delete(count: int) -> int:
+        command = build_delete_range(
+            fields.get("prefix"), fields.get("start"), data.get("end"), count
         )
+        started = monotonic()
+        result = await commit(engine, request, command, len(revisions))
+        revisions.append(result.revision)
+        counts.append(result.number)
+        if expires_ms := write_expires_ms.get():  # a large range may take any time
+            seconds = min(monotonic() - started, MAX_COMMIT_S)
+            write_expires_ms.set(expires_ms + round(seconds * 1000))
+        return result.number
 
-    def parse(self, request: Request) -> tuple[Operations, Operations, bytes, bool]:
-        """Validate and authorize it. Return its branches, its command and whether it may delete."""
-        deletes = False
-        try:
-            if (parts := read_puts(body := without_bom(request.body))) is None:
-                check_json_size(body)
-                parts, deletes = read_txn(body), b'"delete' in body
-            compare, then, otherwise = parts
-        except (ValueError, RecursionError) as error:
-            raise RequestError(
-                f"the body is not valid JSON: {error}; nothing was changed. Send an "
-                f"object such as {EXAMPLE}"
-            ) from None
-        command = build_txn(compare, then, otherwise)
-        authorize_txn(request.caller, compare, then, otherwise)
-        check_puts(command, self.limits.key_bytes, self.limits.value_bytes)
-        return then, otherwise, command, deletes
-
-
-class Deletions:
-    """Handler for DELETE /kv."""
-
-    def __init__(self, engine: EngineBase) -> None:
-        self.engine = engine
-
-    async def __call__(self, request: Request) -> Response:
-        revisions: list[int] = []  # of the commits so far
-        counts: list[int] = []  # of the keys that they deleted
-
-        async def delete(count: int) -> int:
-            command = build_delete_range(
-                fields.get("prefix"), fields.get("start"), data.get("end"), count
-            )
-            started = monotonic()
-            result = await commit(self.engine, request, command, len(revisions))
-            revisions.append(result.revision)
-            counts.append(result.number)
-            if expires_ms := write_expires_ms.get():  # a large range may take any time
-                seconds = min(monotonic() - started, MAX_COMMIT_S)
-                write_expires_ms.set(expires_ms + round(seconds * 1000))
-            return result.number
-
-        try:
-            check_conditions(request, "use POST /txn to delete a range conditionally")
-            data = request.raw_parameters(*BOUNDS)
-            fields = {name: value for name, value in data.items() if value}
-            authorize(
-                request.caller,
-                "delete_range",
-                prefix=fields.get("prefix", b""),
-                start=fields.get("start", b""),
-                end=fields.get("end", b""),
-            )
-            deleted = await delete_in_chunks(delete, number("limit", fields, 10**18))
-        except Error as error:
-            return error_response(error, "bad_query")
-        finally:  # also if the client has not waited for the end
-            incidents.note_deletion(sum(counts))
-        return Response(
-            encode({"revision": revisions[-1], "deleted": deleted}),
-            headers={"Dengine-Revision": str(revisions[-1])},
+    try:
+        check_conditions(request, "use POST /txn to delete a range conditionally")
+        data = request.raw_parameters(*BOUNDS)
+        fields = {name: value for name, value in data.items() if value}
+        authorize(
+            request.caller,
+            "delete_range",
+            prefix=fields.get("prefix", b""),
+            start=fields.get("start", b""),
+            end=fields.get("end", b""),
         )
+        deleted = await delete_in_chunks(delete, number("limit", fields, 10**18))
+    except Error as error:
+        return error_response(error, "bad_query")
+    finally:  # also if the client has not waited for the end
+        incidents.note_deletion(sum(counts))
+    return Response(
+        encode({"revision": revisions[-1], "deleted": deleted}),
+        headers={"Dengine-Revision": str(revisions[-1])},
+    )
 
 
 def note_deletions(operations: Operations, results: list[Any] | None) -> None:
