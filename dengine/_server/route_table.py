@@ -17,11 +17,11 @@ from dengine._core.http.body import Post
 from dengine._core.http.response import Problem
 from dengine._server.http import ranges, txn, watch
 from dengine._server.http.admission import ANY_TOKEN, BY_OPERATION, PUBLIC, Admission, Rule
-from dengine._server.http.handler import Handler, Request, Response, with_problems
+from dengine._server.http.handler import Handler, Request, Response, not_allowed, with_problems
 from dengine._server.http.leader import NodeRole, role
-from dengine._server.http.leases import LeaseInfo, LeasePage, Leases, Renewal, Revocation, only_post
+from dengine._server.http.leases import LeaseInfo, LeasePage, Leases, Renewal, Revocation
 from dengine._server.http.limits import NodeLimits, node_limits
-from dengine._server.http.locks import Holder, Locks, QueuePosition, Waiter, only_acquire
+from dengine._server.http.locks import Holder, Locks, QueuePosition, Waiter
 from dengine._server.http.machines import Machines
 from dengine._server.http.openapi import (
     BOOL,
@@ -106,6 +106,7 @@ STRUCTS = (
 )
 WAIT = {"type": "number", "minimum": 0, "description": "Seconds, below the request timeout."}
 HOLDER = TEXT | {"description": "The value of the lock's key. Defaults to the caller's address."}
+TO_RELEASE = "To release a lock, revoke its lease with DELETE /leases/ID."
 NO_KEY, NO_MACHINES = "The key does not exist.", "This node has no state machines."
 CLIENT_ROUTES = {
     "GET /kv/{key}": ClientRoute(
@@ -439,8 +440,8 @@ def client_routes(
             table.setdefault(path, {})[method] = handler
     table = protected(CLIENT, table, admission)
     table["/kv"]["*"] = lambda _: Problem.METHOD_KV
-    table["/leases/renew"]["*"] = only_post
-    table["/locks/"]["*"] = only_acquire
+    table["/leases/renew"]["*"] = lambda _: not_allowed("POST")
+    table["/locks/"]["*"] = lambda _: not_allowed("POST", TO_RELEASE)
     return table
 
 

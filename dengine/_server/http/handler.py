@@ -170,6 +170,12 @@ def problem_response(
     )
 
 
+def not_allowed(allowed: str, advice: str = "") -> Response:
+    """Return the 405 response for a path that accepts only the `allowed` methods."""
+    why = f"This path accepts only {allowed}. {advice}".rstrip()
+    return problem_response(why, "method_not_allowed", 405, {"Allow": allowed})
+
+
 def error_response(error: Error, code: str) -> Response:
     """Return the problem response for an error, from the outcome table. A RequestError without a
     row there becomes a 400 with the given `code`."""

@@ -179,12 +179,6 @@ async def read_lease(
     return found
 
 
-def only_post(_: Request) -> Response:
-    return problem_response(
-        "This path accepts only POST.", "method_not_allowed", 405, {"Allow": "POST"}
-    )
-
-
 def revision(engine: EngineBase) -> dict[str, str]:
     """Return the Dengine-Revision header, by which clients recognize a node's response."""
     return {"Dengine-Revision": str(engine._driver.core.kv.revision)}

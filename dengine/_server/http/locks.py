@@ -181,12 +181,3 @@ class Locks:
             ahead is not None, quote(ahead[len(prefix) :]) if ahead else None, orphan
         )
         return Response(msgspec.json.encode(position), headers={"Dengine-Revision": str(read_at)})
-
-
-def only_acquire(_: Request) -> Response:
-    return problem_response(
-        "This path accepts only POST. To release a lock, revoke its lease with DELETE /leases/ID.",
-        "method_not_allowed",
-        405,
-        {"Allow": "POST"},
-    )

@@ -7,7 +7,7 @@ from dengine._core.http.request import by_name
 from dengine._core.http.response import Problem
 from dengine._core.http.server import ResponseWriter
 from dengine._server.http.admission import ANY_TOKEN, Admission
-from dengine._server.http.handler import Handler, Request, Response, problem_response
+from dengine._server.http.handler import Handler, Request, Response, not_allowed
 from dengine._server.http.respond import respond
 
 # Handlers by path, then by method. The GET handler also serves HEAD. A path ending in a slash
@@ -98,6 +98,4 @@ def wrong_method(methods: Mapping[str, Handler]) -> Response | Problem:
     if names in WRONG_METHOD:
         return WRONG_METHOD[names]
     allowed = ", ".join(sorted({*names, "HEAD"} if "GET" in names else names))
-    return problem_response(
-        f"This path accepts only {allowed}.", "method_not_allowed", 405, {"Allow": allowed}
-    )
+    return not_allowed(allowed)
