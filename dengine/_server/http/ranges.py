@@ -77,8 +77,6 @@ class Ranges:
             prefix, start, end = query.prefix, query.start, query.end
             authorize(request.caller, "items", None, prefix, start, end)
             pin, scan = await gate.scan(self.engine, query.consistency, scan_of)
-        except RequestError as error:
-            return error_response(error, "bad_query")
         except Error as error:
             return problem_of(error)
         export = None
@@ -180,8 +178,10 @@ def text_of(name: str, value: bytes | None) -> dict[str, object]:
     return json_field(name, value)
 
 
-def problem_of(error: Error) -> Problem:
+def problem_of(error: Error) -> Response | Problem:
     """Return the problem for a failed read."""
+    if isinstance(error, RequestError):
+        return error_response(error, "bad_query")
     if isinstance(error, OverloadedError):
         return Problem.TOO_BUSY
     return Problem.NO_LEADER if isinstance(error, UnavailableError) else Problem.HAS_STOPPED

@@ -26,7 +26,7 @@ from dengine._model.types import Event
 from dengine._security.permissions import authorize
 from dengine._server import gate
 from dengine._server.gate.memory import Hold, response_memory
-from dengine._server.http.handler import Request, Response, error_response, problem_response
+from dengine._server.http.handler import Request, Response, problem_response
 from dengine._server.http.ranges import abbreviated, check, flag, number, problem_of
 from dengine.errors import ClosedError, CompactedError, Error, RequestError, UnavailableError
 
@@ -86,8 +86,6 @@ class WatchHandler:
             if self.engine._driver.core.unavailable:
                 return Problem.NO_LEADER
             watch = await EngineWatch(self.engine, **query).begin()
-        except RequestError as error:
-            return error_response(error, "bad_query")
         except Error as error:
             return problem_of(error)
         stream = self.stream(watch, query["previous"], request.query)
