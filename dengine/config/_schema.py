@@ -35,8 +35,17 @@ def _int(unit: str, low: int, high: int, meaning: str, **extra: str) -> msgspec.
     return msgspec.Meta(ge=low, le=high, description=meaning, extra={"unit": unit, **extra})
 
 
+def _duration(min_ms: int, meaning: str, **extra: str) -> msgspec.Meta:
+    return _int("ms", min_ms, HOUR_MS, meaning, **extra)
+
+
 def _text(meaning: str, pattern: str | None = None, **extra: str) -> msgspec.Meta:
     return msgspec.Meta(pattern=pattern, description=meaning, extra=extra)
+
+
+def _path(meaning: str, default: str) -> msgspec.Meta:
+    """An optional file. `default` says what applies without it."""
+    return _text(meaning, "^[^\0]*$", range="path", default=default)
 
 
 # -------------------------------------------------------------------------------- sections
@@ -112,10 +121,8 @@ class Cluster(Section, frozen=True, kw_only=True):
     ]
     lock_timeout_ms: Annotated[
         int,
-        _int(
-            "ms",
+        _duration(
             0,
-            HOUR_MS,
             "Time to wait at startup for another process to release the data "
             "directory, as when a reloading server starts a new worker before the old one exits",
         ),
@@ -164,10 +171,8 @@ class ReadConsistency(Section, frozen=True, kw_only=True):
     ] = "LinearizableRead"
     lease_duration_ms: Annotated[
         int,
-        _int(
-            "ms",
+        _duration(
             1,
-            HOUR_MS,
             "Duration of the leader lease: how long the leader serves lease reads on "
             "the strength of its last completed heartbeat round",
         ),
@@ -212,10 +217,8 @@ class Persistence(Section, frozen=True, kw_only=True):
     ] = "Immediate"
     max_unflushed_ms: Annotated[
         int,
-        _int(
-            "ms",
+        _duration(
             1,
-            HOUR_MS,
             "MemFirst stops acknowledging writes while an entry older than this has "
             "not been synced",
             default=f"10 intervals; {IMMEDIATE_UNFLUSHED_MS} with Immediate",
@@ -238,10 +241,8 @@ class Election(Section, frozen=True, kw_only=True):
 
     election_timeout_min_ms: Annotated[
         int,
-        _int(
-            "ms",
+        _duration(
             10,
-            HOUR_MS,
             "Minimum election timeout. A follower grants no vote for this long "
             "after hearing from the leader. A node whose value differs from the cluster's refuses "
             "to start",
@@ -249,10 +250,8 @@ class Election(Section, frozen=True, kw_only=True):
     ] = 600
     election_timeout_max_ms: Annotated[
         int,
-        _int(
-            "ms",
+        _duration(
             10,
-            HOUR_MS,
             "Maximum election timeout. A follower starts an election if the leader "
             "is silent for a random time between the minimum and the maximum",
         ),
@@ -263,19 +262,17 @@ class Replication(Section, frozen=True, kw_only=True):
     """Heartbeats and reconnection between peers."""
 
     heartbeat_ms: Annotated[
-        int, _int("ms", 1, HOUR_MS, "Interval between the heartbeats of an idle leader")
+        int, _duration(1, "Interval between the heartbeats of an idle leader")
     ] = 100
     reconnect_min_ms: Annotated[
         int,
-        _int(
-            "ms",
+        _duration(
             1,
-            HOUR_MS,
             "Initial delay before reconnecting to a peer. Doubles on each attempt, with jitter",
         ),
     ] = 20
     reconnect_max_ms: Annotated[
-        int, _int("ms", 1, HOUR_MS, "Maximum delay before reconnecting to a peer")
+        int, _duration(1, "Maximum delay before reconnecting to a peer")
     ] = 500
 
 
@@ -360,39 +357,31 @@ class Http(Section, frozen=True, kw_only=True):
     ] = 10001
     request_timeout_ms: Annotated[
         int,
-        _int(
-            "ms",
+        _duration(
             1,
-            HOUR_MS,
             "Request timeout. A request that finds no leader in this time fails with 503 or 504",
         ),
     ] = 5000
     idempotency_retention_ms: Annotated[
         int,
-        _int(
-            "ms",
+        _duration(
             20_000,
-            HOUR_MS,
             "How long a retry with the same Idempotency-Key returns the original result. If you "
             "lower it, shorten the timeouts of your proxies accordingly",
         ),
     ] = 55_000
     idle_timeout_ms: Annotated[
         int,
-        _int(
-            "ms",
+        _duration(
             1,
-            HOUR_MS,
             "Time after which an idle connection is closed, capped at 28% of "
             "`idempotency_retention_ms`. Keep it above the idle timeout of your proxies",
         ),
     ] = 15_000
     header_timeout_ms: Annotated[
         int,
-        _int(
-            "ms",
+        _duration(
             1,
-            HOUR_MS,
             "Time allowed for receiving a request, from its first byte to its last "
             "(408 if exceeded)",
         ),
@@ -619,57 +608,45 @@ class Tls(Section, frozen=True, kw_only=True):
 
     certificate: Annotated[
         str,
-        _text(
+        _path(
             "PEM file with this node's certificate and any intermediate certificates",
-            "^[^\0]*$",
-            range="path",
             default="none (TLS disabled)",
         ),
     ] = ""
     key: Annotated[
         str,
-        _text(
+        _path(
             "PEM file with the private key of `certificate`",
-            "^[^\0]*$",
-            range="path",
             default="read from `certificate`",
         ),
     ] = ""
     peer_certificate: Annotated[
         str,
-        _text(
+        _path(
             "Separate certificate for peer connections. If set, `certificate` is presented only to "
             "clients and may be issued by any CA",
-            "^[^\0]*$",
-            range="path",
             default="`certificate`",
         ),
     ] = ""
     peer_key: Annotated[
         str,
-        _text(
+        _path(
             "PEM file with the private key of `peer_certificate`",
-            "^[^\0]*$",
-            range="path",
             default="read from `peer_certificate`",
         ),
     ] = ""
     authority: Annotated[
         str,
-        _text(
+        _path(
             "PEM file with the root or intermediate CAs for verifying peers. A peer's certificate "
             "must be valid for the host in its address",
-            "^[^\0]*$",
-            range="path",
             default="required with `certificate`",
         ),
     ] = ""
     client_authority: Annotated[
         str,
-        _text(
+        _path(
             "PEM file with the CAs for verifying client certificates",
-            "^[^\0]*$",
-            range="path",
             default="`authority`",
         ),
     ] = ""
@@ -706,11 +683,9 @@ class Access(Section, frozen=True, kw_only=True):
     ] = False
     audit_file: Annotated[
         str,
-        _text(
+        _path(
             "File for the audit log, which records membership changes, token changes, leadership "
             "transfers and backups as JSON lines",
-            "^[^\0]*$",
-            range="path",
             default="the node's log",
         ),
     ] = ""
