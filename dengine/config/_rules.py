@@ -51,6 +51,10 @@ def _only_with(key: str, other: str, fix: str) -> Rule:
     )
 
 
+def _different_port(key: str, other: str) -> Rule:
+    return Rule(key, "differ from", other, "change one of them", lambda port, used: port != used)
+
+
 def _distinct(values: list[object]) -> bool:
     return len(set(values)) == len(values)
 
@@ -134,27 +138,9 @@ RULES = (
         "set http.port instead",
         lambda host, _: re.fullmatch("[^:]+:[0-9]*", host) is None,
     ),
-    Rule(
-        "http.health_port",
-        "differ from",
-        "http.port",
-        "change one of them",
-        lambda health, port: health != port,
-    ),
-    Rule(
-        "etcd.port",
-        "differ from",
-        "http.port",
-        "change one of them",
-        lambda etcd, port: etcd != port,
-    ),
-    Rule(
-        "etcd.port",
-        "differ from",
-        "http.health_port",
-        "change one of them",
-        lambda etcd, port: etcd != port,
-    ),
+    _different_port("http.health_port", "http.port"),
+    _different_port("etcd.port", "http.port"),
+    _different_port("etcd.port", "http.health_port"),
     Rule(
         "etcd.client_urls",
         "be URLs such as http://10.0.0.1:2379",
@@ -165,19 +151,15 @@ RULES = (
             for url in urls
         ),
     ),
-    Rule(
-        LISTEN,
-        "not use the same port as",
-        "http.port",
-        "change one of them",
-        lambda listen, port: _port(listen) != port,
-    ),
-    Rule(
-        LISTEN,
-        "not use the same port as",
-        "http.health_port",
-        "change one of them",
-        lambda listen, port: _port(listen) != port,
+    *(
+        Rule(
+            LISTEN,
+            "not use the same port as",
+            other,
+            "change one of them",
+            lambda listen, port: _port(listen) != port,
+        )
+        for other in ("http.port", "http.health_port")
     ),
     Rule(
         STRATEGY,
