@@ -5,7 +5,6 @@ import sys
 from importlib import import_module
 from importlib.util import find_spec
 from keyword import iskeyword
-from typing import Any
 
 import click
 
@@ -94,16 +93,10 @@ class Root(Group):
             print_error("interrupted")
             ctx.exit(128 + signal.SIGINT)
 
-    def make_context(
-        self,
-        info_name: str | None,
-        args: list[str],
-        parent: click.Context | None = None,
-        **extra: Any,
-    ) -> click.Context:
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Handle output errors from --help and --version, which print while parsing."""
         try:
-            return super().make_context(info_name, args, parent, **extra)
+            return super().parse_args(ctx, args)
         except OSError as e:
             sys.exit(status_of(e))
 
@@ -137,24 +130,11 @@ def without_secrets(message: str) -> str:
     return redacted(message)
 
 
-def print_version(ctx: click.Context, _: click.Parameter, requested: bool) -> None:
-    if requested:
-        ctx.invoke(version)
-        ctx.exit()
-
-
 @click.group(
     cls=Root,
     context_settings={"help_option_names": ["-h", "--help"], "token_normalize_func": str.lower},
 )
-@click.option(
-    "--version",
-    is_flag=True,
-    is_eager=True,
-    expose_value=False,
-    callback=print_version,
-    help="Print the version and exit.",
-)
+@click.version_option(VERSION, message="dengine %(version)s", help="Print the version and exit.")
 def root() -> None:
     """Run, query and administer dengine, a strongly consistent key-value store.
 
