@@ -11,21 +11,19 @@ import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from http.client import BadStatusLine, HTTPException, HTTPResponse, IncompleteRead
-from typing import TYPE_CHECKING, TypeGuard, TypeVar
+from typing import TYPE_CHECKING, TypeGuard
 from urllib.parse import urlsplit
 
 import click
 
 from dengine import errors
-from dengine.cli.arguments import SECONDS
+from dengine.cli.arguments import F, seconds_option
 from dengine.client._auth import load_credentials
 from dengine.client._connection import RAFT
 from dengine.client._urls import has_scheme, parts_of, split_endpoints
 
 if TYPE_CHECKING:
     from ssl import SSLError
-
-F = TypeVar("F", bound=Callable[..., None])
 
 HEALTH = "127.0.0.1:10001,127.0.0.1:10002,127.0.0.1:10003"
 MAX_TIMEOUT_S = 1e6  # a socket's timeout overflows at 24 days on Windows
@@ -48,14 +46,7 @@ def health_options(timeout: float, timeout_help: str, note: str = "") -> Callabl
         metavar="URL[,URL...]",
         help=f"Health endpoints of the nodes. {note}".rstrip(),
     )
-    add_timeout = click.option(
-        "--timeout",
-        default=timeout,
-        show_default=True,
-        metavar="SECONDS",
-        type=SECONDS,
-        help=timeout_help,
-    )
+    add_timeout = seconds_option("--timeout", timeout, timeout_help)
     return lambda command: add_health(add_timeout(command))
 
 

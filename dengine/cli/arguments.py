@@ -5,10 +5,13 @@ from __future__ import annotations
 import math
 import os
 import re
+from collections.abc import Callable
 from itertools import islice
-from typing import Any
+from typing import Any, TypeVar
 
 import click
+
+F = TypeVar("F", bound=Callable[..., None])
 
 
 class Seconds(click.FloatRange):
@@ -26,6 +29,15 @@ class Seconds(click.FloatRange):
 SECONDS = Seconds(0, min_open=True)
 OPTION = re.compile(r"--?[A-Za-z]|--[A-Za-z][A-Za-z-]*(=.*)?", re.DOTALL)
 DENIED = "permission denied; run the command as its owner, or with sudo"
+
+
+def seconds_option(
+    name: str, default: float, text: str, allowed: Seconds = SECONDS
+) -> Callable[[F], F]:
+    """Return a decorator that adds an option for a duration, whose help is `text`."""
+    return click.option(
+        name, default=default, show_default=True, metavar="SECONDS", type=allowed, help=text
+    )
 
 
 class ExistingPath(click.Path):

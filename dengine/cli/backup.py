@@ -33,7 +33,7 @@ from dengine._system.directories import sync_directory
 from dengine._system.files import Files
 from dengine._system.paths import user_path
 from dengine.cli.admin import open_response, refuse_password
-from dengine.cli.arguments import DENIED, SECONDS, is_denied
+from dengine.cli.arguments import DENIED, is_denied, seconds_option
 from dengine.cli.attach import attached, directory_option, load_if_closed
 from dengine.cli.clusters import in_one_cluster
 from dengine.cli.directory import signals_raise, writable
@@ -59,14 +59,7 @@ URL = re.compile(r"\w+://.*|(\[[^/]+\]|[^/:]*):[0-9]+(/.*)?")
 @click.argument("source", metavar="DIR|URL[,URL...]")
 @click.argument("file", type=click.Path(), required=False, metavar="FILE")
 @directory_option
-@click.option(
-    "--timeout",
-    default=300.0,
-    show_default=True,
-    metavar="SECONDS",
-    type=SECONDS,
-    help="Time to wait for each response from the node.",
-)
+@seconds_option("--timeout", 300.0, "Time to wait for each response from the node.")
 @click.option(
     "--allow-stale",
     is_flag=True,

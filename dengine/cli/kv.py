@@ -17,7 +17,7 @@ from dengine._model.arguments import CONSISTENCIES
 from dengine._model.json_fields import json_field
 from dengine._system import stdio
 from dengine._system.threads import start_thread
-from dengine.cli.arguments import SECONDS, TextCommand, bytes_of
+from dengine.cli.arguments import SECONDS, TextCommand, bytes_of, seconds_option
 from dengine.cli.attach import Access, with_directory
 from dengine.cli.output import print_error, standard_output
 
@@ -44,9 +44,7 @@ def client_options(waits: str, access: Access = Access.SOCKET_ONLY) -> Callable[
         metavar="URL[,URL...]",
         help="HTTP endpoints of the nodes. If one fails, the next is tried.",
     )
-    timeout = click.option(
-        "--timeout", default=6.0, show_default=True, metavar="SECONDS", type=SECONDS, help=waits
-    )
+    timeout = seconds_option("--timeout", 6.0, waits)
     return lambda command: endpoint(with_directory(timeout(command), access))
 
 

@@ -24,7 +24,7 @@ from dengine._api.locks import Lock
 from dengine._model.arguments import MAX_TTL_S, MIN_TTL_S
 from dengine._system.backend import PORTABLE, needs_linux
 from dengine.cli import watchdog
-from dengine.cli.arguments import Seconds, bytes_of
+from dengine.cli.arguments import Seconds, bytes_of, seconds_option
 from dengine.cli.kv import client_options
 from dengine.cli.output import print_error
 from dengine.client import Client
@@ -49,13 +49,11 @@ NOT_FOUND = 127
     metavar="NAME",
     help="Name of the election. Only one process holds it at a time.",
 )
-@click.option(
+@seconds_option(
     "--ttl",
-    default=10.0,
-    show_default=True,
-    metavar="SECONDS",
-    type=Seconds(MIN_TTL_S, MAX_TTL_S),
-    help="Lease TTL: how soon another process takes over if this one dies.",
+    10.0,
+    "Lease TTL: how soon another process takes over if this one dies.",
+    Seconds(MIN_TTL_S, MAX_TTL_S),
 )
 @client_options("Timeout for each request.")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)

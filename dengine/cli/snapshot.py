@@ -8,7 +8,7 @@ import click
 
 from dengine import errors
 from dengine.cli.admin import open_response, url_of
-from dengine.cli.arguments import SECONDS
+from dengine.cli.arguments import seconds_option
 from dengine.cli.clusters import in_one_cluster
 
 HEALTH = "127.0.0.1:10001"
@@ -25,14 +25,7 @@ FIELDS = ("node_id", "snapshot", "revision", "up_to_date")
     metavar="URL",
     help="Health endpoint of the node.",
 )
-@click.option(
-    "--timeout",
-    default=300.0,
-    show_default=True,
-    metavar="SECONDS",
-    type=SECONDS,
-    help="Time to wait for the snapshot.",
-)
+@seconds_option("--timeout", 300.0, "Time to wait for the snapshot.")
 def snapshot(health: str, timeout: float) -> None:
     """Make a running node write a snapshot now.
 

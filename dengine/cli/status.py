@@ -25,7 +25,7 @@ from dengine._model.status_text import describe_memory, describe_transfer, numbe
 from dengine._model.verdict import cluster_commit, verdict_of
 from dengine.cli import admin
 from dengine.cli.admin import failure_reason
-from dengine.cli.arguments import Seconds
+from dengine.cli.arguments import Seconds, seconds_option
 from dengine.cli.attach import attached, directory_option
 from dengine.cli.clusters import by_cluster
 from dengine.cli.output import console
@@ -49,14 +49,7 @@ EVENTS = 10  # number of recent events shown, across all nodes
 @directory_option
 @click.option("--json", "as_json", is_flag=True, help="Print the full status of each node as JSON.")
 @click.option("--watch", is_flag=True, help="Refresh until interrupted, and show recent events.")
-@click.option(
-    "--interval",
-    default=1.0,
-    show_default=True,
-    metavar="SECONDS",
-    type=Seconds(0.05),
-    help="Refresh interval for --watch.",
-)
+@seconds_option("--interval", 1.0, "Refresh interval for --watch.", Seconds(0.05))
 def status(
     health: str, timeout: float, directory: str | None, as_json: bool, watch: bool, interval: float
 ) -> None:
