@@ -13,7 +13,7 @@ import sys
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, NamedTuple, get_args
+from typing import Any, get_args
 
 import click
 from click.core import ParameterSource
@@ -42,7 +42,7 @@ from dengine.config._schema import Strategy
 CERTIFICATE_DAYS = 825
 STRATEGIES = get_args(Strategy)
 DEFAULT = Plan()
-ONLY_FOR = {"image": ("--image", CONTAINERS), "binary": ("--program", (SYSTEMD,))}
+ONLY_FOR = {"image": ("--image", CONTAINERS), "program": ("--program", (SYSTEMD,))}
 # A line that only a secure configuration has, of a node, Nginx or HAProxy.
 SECURE = re.compile(r"(?mi)^[^#\n]*(certificate( *=| +\S+;)|\brequired *= *true|\bssl crt\b)")
 DESCRIPTIONS = {
@@ -51,27 +51,6 @@ DESCRIPTIONS = {
     COMPOSE: "containers on this machine",
     KUBERNETES: "pods in a Kubernetes cluster",
 }
-
-
-class Choices(NamedTuple):
-    """The options that decide the plan, by their names in click."""
-
-    target: tuple[str, ...]
-    nodes: int | None
-    hosts: str
-    strategy: Strategy
-    data: str
-    proxy: tuple[str, ...]
-    proxy_port: int
-    name: str
-    port: int
-    health_port: int
-    raft_port: int
-    etcd_port: int
-    image: str
-    binary: str
-    secure: bool | None
-    names: str
 
 
 @click.command()
@@ -120,7 +99,9 @@ class Choices(NamedTuple):
     help="Port of the first proxy.  [default: 8080 for Nginx, 8090 for HAProxy]",
 )
 @click.option("--name", default=DEFAULT.name, show_default=True, help="Cluster name.")
-@click.option("--port", default=HTTP, show_default=True, help="HTTP port for client requests.")
+@click.option(
+    "--port", "http_port", default=HTTP, show_default=True, help="HTTP port for client requests."
+)
 @click.option(
     "--health-port",
     default=HEALTH,
@@ -136,7 +117,6 @@ class Choices(NamedTuple):
 @click.option("--image", default=DEFAULT.image, show_default=True, help="Container image.")
 @click.option(
     "--program",
-    "binary",
     default="",
     metavar="PATH",
     help="Path of the dengine executable in the systemd unit.  [default: this "
@@ -167,14 +147,13 @@ def init(directory: str, *, yes: bool, force: bool, **options: Any) -> None:
     first write. In a terminal, and without options, it prompts for the main settings. Nodes that
     share a machine get consecutive port numbers.
     """
-    chosen = Choices(**options)
     source = click.get_current_context().get_parameter_source
     flags = [name for name in options if source(name) is not ParameterSource.DEFAULT]
     if not yes and not flags and sys.stdin.isatty() and sys.stdout.isatty():
-        chosen = prompt(chosen)
-    plan = make_plan(directory, chosen)
+        options |= prompt()
+    plan = make_plan(directory=directory, **options)
     plan.check(available=not force)
-    if chosen.secure is None:
+    if options["secure"] is None:
         plan = replace(plan, secure=plan.is_exposed or (force and replaces_secure_files(plan)))
     outputs = targets(plan)
     texts = {name: text for target in outputs for name, text in target.files.items()}
@@ -199,7 +178,7 @@ def init(directory: str, *, yes: bool, force: bool, **options: Any) -> None:
     print_next_steps(directory, plan, outputs, [*texts])
 
 
-def prompt(defaults: Choices) -> Choices:
+def prompt() -> dict[str, object]:
     """Prompt for the main choices. All others are available only as options."""
     click.echo("How should the nodes run?")
     for target, what in DESCRIPTIONS.items():
@@ -228,12 +207,21 @@ def prompt(defaults: Choices) -> Choices:
         show_choices=False,
         type=click.Choice(STRATEGIES, case_sensitive=False),
     )
-    return defaults._replace(target=(target,), hosts=hosts, nodes=nodes, strategy=strategy)
+    return {"target": (target,), "hosts": hosts, "nodes": nodes, "strategy": strategy}
 
 
-def make_plan(directory: str, chosen: Choices) -> Plan:
-    machines = split_list(chosen.hosts)
-    nodes = chosen.nodes
+def make_plan(
+    target: tuple[str, ...],
+    nodes: int | None,
+    hosts: str,
+    data: str,
+    proxy: tuple[str, ...],
+    secure: bool | None,
+    names: str,
+    **fields: Any,
+) -> Plan:
+    """Convert the options. The other `fields` already have the names and types of the plan's."""
+    machines = split_list(hosts)
     if nodes is not None and machines and nodes != len(machines):
         raise click.UsageError(
             f"--nodes = {nodes}, but --hosts lists {len(machines)}; omit --nodes."
@@ -241,21 +229,12 @@ def make_plan(directory: str, chosen: Choices) -> Plan:
     return Plan(
         count=len(machines) or (DEFAULT.count if nodes is None else nodes),
         hosts=machines,
-        targets=tuple(dict.fromkeys(chosen.target)) or ((SYSTEMD,) if machines else (LOCAL,)),
-        proxies=tuple(dict.fromkeys(chosen.proxy)),
-        proxy_port=chosen.proxy_port,
-        name=chosen.name,
-        strategy=chosen.strategy,
-        data=os.path.expanduser(chosen.data),
-        directory=directory,
-        http_port=chosen.port,
-        health_port=chosen.health_port,
-        raft_port=chosen.raft_port,
-        image=chosen.image,
-        program=chosen.binary,
-        secure=bool(chosen.secure),
-        etcd_port=chosen.etcd_port,
-        names=split_list(chosen.names),
+        targets=tuple(dict.fromkeys(target)) or ((SYSTEMD,) if machines else (LOCAL,)),
+        proxies=tuple(dict.fromkeys(proxy)),
+        data=os.path.expanduser(data),
+        secure=bool(secure),
+        names=split_list(names),
+        **fields,
     )
 
 
