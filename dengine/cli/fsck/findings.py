@@ -38,6 +38,17 @@ FAULTS = {
 ZEROS = bytes(PAGE)
 SEGMENT_NAME = re.compile(r"[0-9a-f]{16}\.seg")
 SNAPSHOT_NAME = re.compile(r"[0-9a-f]{16}\.snap")
+# What the files that are not verified are, by the pattern of their path.
+OTHER_FILES = {
+    r"meta\.lost": "an old `meta` replaced by a rejoin; ignored",
+    r"meta\.new": "an incomplete `meta`; ignored",
+    r"log/[0-9a-f]{16}\.seg\.new": "an incomplete preallocated segment; will be removed at startup",
+    r"log/reserve": "space reserved for when the disk is full",
+    r"log/reserve\.new": "an incomplete reserve file; will be removed at startup",
+    r"log/.*\.corrupt": "saved from a damaged log; ignored",
+    r"snapshot/[0-9a-f]{16}\.snap\.(new|part)": "an incomplete snapshot",
+    r"snapshot/.*\.corrupt": "a saved damaged snapshot; ignored",
+}
 RESTORE = "keep a copy of the directory and restore it from a backup"
 REPLACE = (
     "start the node with an empty directory and `join = true`, and run `dengine member replace`"
@@ -176,25 +187,9 @@ class Findings:
         if self.reader.config:
             self.configs[self.reader.config] = self.reader.voters()
 
-    def report_other_file(self, name: str) -> None:
-        if re.fullmatch(r"[0-9a-f]{16}\.seg\.new", name):
-            self.report(
-                Severity.FINE,
-                f"log/{name}",
-                "an incomplete preallocated segment; will be removed at startup",
-            )
-        elif name == "reserve":
-            self.report(Severity.FINE, f"log/{name}", "space reserved for when the disk is full")
-        elif name == "reserve.new":
-            self.report(
-                Severity.FINE,
-                f"log/{name}",
-                "an incomplete reserve file; will be removed at startup",
-            )
-        elif name.endswith(".corrupt"):
-            self.report(Severity.FINE, f"log/{name}", "saved from a damaged log; ignored")
-        elif not SEGMENT_NAME.fullmatch(name):
-            self.report(Severity.FINE, f"log/{name}", "not a dengine file; ignored")
+    def report_other_file(self, file: str) -> None:
+        known = (what for path, what in OTHER_FILES.items() if re.fullmatch(path, file, re.DOTALL))
+        self.report(Severity.FINE, file, next(known, "not a dengine file; ignored"))
 
     # --------------------------------------------------------------------------------- snapshots
     def read_snapshots(self, names: list[str]) -> None:
@@ -231,16 +226,8 @@ class Findings:
                     has_base = True
                     self.note_config()
         for name in names:
-            if re.fullmatch(r"[0-9a-f]{16}\.snap\.(new|part)", name):
-                self.report(Severity.FINE, f"snapshot/{name}", "an incomplete snapshot")
-            elif not SNAPSHOT_NAME.fullmatch(name):
-                self.report(
-                    Severity.FINE,
-                    f"snapshot/{name}",
-                    "a saved damaged snapshot; ignored"
-                    if name.endswith(".corrupt")
-                    else "not a dengine file; ignored",
-                )
+            if not SNAPSHOT_NAME.fullmatch(name):
+                self.report_other_file(f"snapshot/{name}")
 
     def pages(self, file: str, count: int) -> tuple[int, list[bytes]]:
         """Return a file's size and its first `count` pages."""

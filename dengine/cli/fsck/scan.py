@@ -71,10 +71,6 @@ def list_files(found: Verification) -> tuple[list[str], list[str]]:
                     os.fsdecode(n)
                     for n in sorted(os.listdir(os.path.join(found.path, os.fsencode(name))))
                 ]
-        elif name == "meta.lost":
-            found.report(Severity.FINE, name, "an old `meta` replaced by a rejoin; ignored")
-        elif name == "meta.new":
-            found.report(Severity.FINE, name, "an incomplete `meta`; ignored")
         elif name not in (
             ADMIN_TOKEN_FILE,
             CLOCK_FILE,
@@ -86,7 +82,7 @@ def list_files(found: Verification) -> tuple[list[str], list[str]]:
             LOG_FILE,
             f"{LOG_FILE}.1",
         ):
-            found.report(Severity.FINE, name, "not a dengine file; ignored")
+            found.report_other_file(name)
     for where, names in inside.items():
         for name in names:
             if SEGMENT_NAME.fullmatch(name) or SNAPSHOT_NAME.fullmatch(name):

@@ -164,7 +164,8 @@ class Verification(Findings):
                 else "check the path, permissions and disk; symbolic links are not followed",
             )
         for name in names:
-            self.report_other_file(name)
+            if not SEGMENT_NAME.fullmatch(name):
+                self.report_other_file(f"log/{name}")
         return self
 
     # ------------------------------------------------------------------ headers and watermarks
