@@ -149,7 +149,7 @@ class Verification(Findings):
             if self.identify():
                 self.mark_dead()
                 self.walk()
-                self.conclude(has_meta)
+                self.conclude()
         except OSError as error:
             self.gone = not os.path.lexists(error.filename or self.path)
             file = os.fsdecode(error.filename or self.path).removeprefix(
@@ -556,7 +556,7 @@ class Verification(Findings):
                 }
 
     # ----------------------------------------------------------------------------- the summary
-    def conclude(self, has_meta: bool) -> None:
+    def conclude(self) -> None:
         """Report the findings that depend on having read every file."""
         live = self.live
         self.report_damage()
@@ -571,8 +571,8 @@ class Verification(Findings):
                         "ignored, and a later sync will rewrite it",
                         offset=offset,
                     )
-        if has_meta and self.meta and self.term > self.meta["term"]:
-            self.read_meta_again()
+        if self.meta and self.term > self.meta["term"]:
+            self.meta = self.read_meta_again(self.meta)
             if self.term > self.meta["term"]:
                 self.report(
                     Severity.CORRUPT,
@@ -630,14 +630,11 @@ class Verification(Findings):
                     Severity.REPAIRABLE, file, f"{means}; the node will skip it and replay the log"
                 )
 
-    def read_meta_again(self) -> None:
+    def read_meta_again(self, known: dict[str, int]) -> dict[str, int]:
         """Reread `meta`: a running node may have saved a newer term since the first read."""
         _, pages = self.pages("meta", 2)
-        slots = [slot(page) for page in pages]
-        self.meta = max(
-            [fields for fault, fields in slots if fault == 0] + [self.meta or {}],
-            key=lambda fields: fields["sequence"],
-        )
+        valid = [fields for fault, fields in map(slot, pages) if fault == 0]
+        return max([*valid, known], key=lambda fields: fields["sequence"])
 
     def describe(self, s: Segment, is_tail: bool) -> None:
         """Report a summary of the segment, and any bytes after its last record."""
