@@ -46,18 +46,10 @@ def check(directory: str, as_json: bool) -> None:
         for finding in found.ordered():
             row = {"type": "finding", **asdict(finding), "severity": severity_name(finding)}
             click.echo(json.dumps(row))
-        click.echo(
-            json.dumps(
-                {
-                    "type": "summary",
-                    "directory": directory,
-                    "running_pid": running,
-                    **found.summary(),
-                }
-            )
-        )
+        summary = {"type": "summary", "directory": directory, "running_pid": running}
+        click.echo(json.dumps(summary | found.summary()))
     else:
-        click.echo(f"{os.path.abspath(directory)}: {describe_holder(running)}")
+        click.echo(heading(directory, running))
         for finding in found.ordered():
             click.echo(line(finding))
         click.echo(last_line(found))
@@ -79,12 +71,10 @@ def check_backup(file: str, as_json: bool) -> int:
     return int(verdict)
 
 
-def describe_holder(running: int) -> str:
-    return (
-        f"in use by a node (pid {running}); writes in progress may appear incomplete"
-        if running
-        else "not in use"
-    )
+def heading(directory: str, running: int) -> str:
+    """Return the first line of a report: the directory, and the process that has it open."""
+    in_use = f"in use by a node (pid {running}); writes in progress may appear incomplete"
+    return f"{os.path.abspath(directory)}: {in_use if running else 'not in use'}"
 
 
 def severity_name(finding: Finding) -> str:
@@ -93,16 +83,12 @@ def severity_name(finding: Finding) -> str:
 
 def line(f: Finding) -> str:
     """Format a finding: severity, file, location, description and remedy."""
-    location = "".join(
-        (
-            f" offset {f.offset}" if f.offset is not None else "",
-            f" entry {f.index}" if f.index is not None else "",
-        )
-    )
+    offset = f" offset {f.offset}" if f.offset is not None else ""
+    entry = f" entry {f.index}" if f.index is not None else ""
     todo = f" -> {f.do}" if f.do else ""
     file = f.file if f.file.isprintable() else ascii(f.file)
     severity = click.style(f"{severity_name(f):10}", COLORS[f.severity])
-    return f"{severity} {file}{location}: {f.means}{todo}"
+    return f"{severity} {file}{offset}{entry}: {f.means}{todo}"
 
 
 def last_line(found: Verification) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import json
 import os
 import sys
@@ -12,7 +11,8 @@ from typing import TYPE_CHECKING
 import click
 
 from dengine import errors
-from dengine.cli.check import describe_holder
+from dengine._model.json_fields import json_field
+from dengine.cli.check import heading
 from dengine.cli.directory import require_node
 from dengine.cli.fsck.findings import DAMAGED, Segment, Severity
 from dengine.cli.fsck.scan import lock_holder, scan_directory, total_bytes
@@ -72,7 +72,7 @@ def dump(directory: str, first: int, last: int, as_json: bool) -> None:
         click.echo(
             json.dumps({"type": "directory", "path": directory, "running_pid": running})
             if as_json
-            else f"{os.path.abspath(directory)}: {describe_holder(running)}"
+            else heading(directory, running)
         )
         try:
             for line in lines(found, first, last, JsonFormat() if as_json else TextFormat(), bar):
@@ -236,10 +236,7 @@ def to_json(row: Mapping[str, object]) -> dict[str, object]:
     out: dict[str, object] = {}
     for name, value in row.items():
         if isinstance(value, bytes):
-            try:
-                out[name] = value.decode()
-            except UnicodeDecodeError:
-                out[f"{name}_base64"] = base64.b64encode(value).decode()
+            out |= json_field(name, value)
         elif name in RANDOM_IDS:
             out[name] = f"{value:016x}"
         else:
