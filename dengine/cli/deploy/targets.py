@@ -58,26 +58,17 @@ def local(plan: Plan) -> Target:
     if plan.is_local:  # use absolute paths, so that the working directory does not matter
         texts = node_configs(plan, plan.local_data, os.path.abspath(plan.directory))
         command = "serve --config-path" if len(texts) == 1 else "cluster"
-        return Target(
-            texts,
-            {
-                f"Start in the foreground ({FOREGROUND})": [
-                    f"{program.shell_command()} {command} {' '.join(texts)}"
-                ]
-            },
-            certificate_hosts(plan.nodes()),
-        )
-    texts = node_configs(plan, plan.data or "./db", ".")
-    return Target(
-        texts,
-        {
+        start = f"{program.shell_command()} {command} {' '.join(texts)}"
+        steps = {f"Start in the foreground ({FOREGROUND})": [start]}
+    else:
+        texts = node_configs(plan, plan.data or "./db", ".")
+        steps = {
             "Copy to the machines": copy_commands(plan, texts),
             "Install dengine on each machine and start it there (Ctrl-C to stop)": [
                 "dengine serve --config-path n[1-5].toml"
             ],
-        },
-        certificate_hosts(plan.nodes()),
-    )
+        }
+    return Target(texts, steps, certificate_hosts(plan.nodes()))
 
 
 def systemd(plan: Plan) -> Target:
