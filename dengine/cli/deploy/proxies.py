@@ -9,13 +9,9 @@ replacement can alter them.
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING
 
-from dengine.cli.deploy.plan import PROXY_PORTS
+from dengine.cli.deploy.plan import PROXY_PORTS, Node, Plan
 from dengine.cli.deploy.templates import render
-
-if TYPE_CHECKING:
-    from dengine.cli.deploy.plan import Node, Plan
 
 PROXY_FILES = {"nginx": "nginx.conf", "haproxy": "haproxy.cfg"}
 NODE_1 = re.compile(r"127\.0\.0\.1:8081\b|\bn1\b|\bany1\b|port 10001|ETCD_NODE")

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
 
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from dengine.cli.deploy.plan import Node, Plan
+from dengine.cli.deploy.plan import Node, Plan
 
 WORDS = {1: "one", 3: "three", 5: "five"}
 STRATEGY_COMMENTS = {

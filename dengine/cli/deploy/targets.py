@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 import re
 import shlex
+from collections.abc import Callable, Iterable
 from dataclasses import replace
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from dengine._model.names import ADMIN_TOKEN_FILE, TOKEN
 from dengine.cli.deploy import program
@@ -23,9 +24,6 @@ from dengine.cli.deploy.plan import (
 from dengine.cli.deploy.proxies import PROXY_FILES, proxy
 from dengine.cli.deploy.settings import settings
 from dengine.cli.deploy.templates import render
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
 
 DATA_DIR = "/var/lib/dengine"  # data directory of services and containers
 UNIT = "dengine@.service"

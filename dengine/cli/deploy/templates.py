@@ -5,14 +5,11 @@ from __future__ import annotations
 import os
 import re
 import tempfile
+from collections.abc import Mapping
 from contextlib import suppress
 from importlib.resources import files
-from typing import TYPE_CHECKING
 
 from dengine.errors import ConfigError
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 MODE = 0o644  # the user of a service or container must be able to read the files
 KEY_MODE = 0o600
