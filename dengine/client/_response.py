@@ -61,13 +61,14 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
         return ErrorResponse(
             OUTCOMES["REFUSED"], detail, partial(partial_write, detail, count, cause), code
         )
-    known = row_of(code, detail, cause)
+    known = row_of(code, cause)
     row = known or by_status(response.status)
     reason = "" if known is None else what_happened(known, detail)
     if known is OUTCOMES["NO_CHECK"]:
         detail = f"{url} is the health port of a node: {HTTP_PORT}"
     elif known is OUTCOMES["TOO_MUCH_AT_ONCE"] and not detail.startswith(sentence(row.what)):
-        reason = detail  # another limit, such as that of a key, which the row does not describe
+        # Another limit, such as that of a key. Nodes send the same code for it, and no cause.
+        reason = detail
         known = None
     elif known is not None and known.python_advice:  # replace the advice for HTTP users
         detail = known.message(reason)
@@ -90,19 +91,16 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
 def partial_write(detail: str, count: int, code: str) -> errors.Error:
     """Return the error of a range deletion whose later batch was rejected with this code."""
     error = errors.PartialWriteError(detail, count)
-    row = row_of(code, "") or OUTCOMES["BAD_REQUEST"]
+    row = row_of(code) or OUTCOMES["BAD_REQUEST"]
     error.__cause__ = error_of(row, row.what)
     return error
 
 
-def row_of(code: str, detail: str, cause: str = "") -> OutcomeSpec | None:
-    """Return the row for a problem code.
-
-    The cause selects among rows that share a code. Without one, the text of the detail does.
-    """
+def row_of(code: str, cause: str = "") -> OutcomeSpec | None:
+    """Return the row for a problem code: the one with this cause, or else the first."""
     rows = [row for row in ERRORS if row.code == code]
     rows = [row for row in rows if cause and row.cause == cause] or rows
-    return max(rows, key=lambda row: detail.startswith(f"{sentence(row.what)}."), default=None)
+    return rows[0] if rows else None
 
 
 def what_happened(row: OutcomeSpec, detail: str) -> str:

@@ -650,10 +650,12 @@ def test_key_in_an_error_is_not_mistaken_for_the_health_port(peer):
         client.get("db/primary")
 
 
-def test_detail_selects_among_the_rows_of_a_code():
+def test_cause_selects_among_the_rows_of_a_code():
     for row in ERRORS:
-        assert row_of(row.code, row.detail()).what == row.what
-        assert row_of(row.code, "Another release's wording.").action is row.action
+        found = row_of(row.code, row.cause)
+        assert found._replace(what=row.what, advice=row.advice, headers=row.headers) == row
+        assert found is row or row.code == "method_not_allowed"  # whose detail is shown as it is
+        assert row_of(row.code, "another_release").action is row.action
 
 
 def test_error_identifies_the_raft_port(kind, peer):

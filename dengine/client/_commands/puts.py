@@ -60,6 +60,6 @@ def request(pairs: list[Pair], lost: list[Retry]) -> Request[list[int | Retry]]:
 
 def may_be_applied(code: str, response: Response) -> bool:
     """As for a single put, a proxy that adds an Idempotency-Key may have tried another node."""
-    if (row := row_of(code, "")) is None or row.data is Data.UNKNOWN:
+    if (row := row_of(code)) is None or row.data is Data.UNKNOWN:
         return True
     return row.is_transient and b"Idempotency-Key" in response.headers
