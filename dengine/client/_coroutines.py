@@ -10,7 +10,6 @@ from dengine._api._async import AsyncDatabase
 from dengine._model.arguments import (
     Duration,
     Fence,
-    LeaseOrId,
     check_key,
     check_range,
     seconds,
@@ -87,36 +86,6 @@ class Coroutines(AsyncDatabase):
             timeout: As in `get`.
         """
         return await self._item(key, consistency, timeout)
-
-    async def put(
-        self,
-        key: Bytes,
-        value: Bytes,
-        *,
-        if_revision: int | None = None,
-        ttl: Duration | None = None,
-        lease: LeaseOrId | None = None,
-        fence: Fence | None = None,
-        timeout: float | None = None,
-    ) -> int:
-        """Set a key, and return the revision of the write once it is committed and applied.
-
-        Raises LeaseLostError if the lease or lock is gone, and TooLargeError if the key or value
-        exceeds its limit. On a timeout, raises NotProposedError if nothing was changed, and
-        OutcomeUnknownError if the write may still be applied.
-
-        Args:
-            if_revision: Raise ConflictError unless this is the key's `mod_revision`. 0 means that
-                the key must not exist.
-            ttl: The key expires after this many seconds, or this timedelta. By default it does not
-                expire.
-            lease: A lease or its id. The key expires with it.
-            fence: A lock, or its (name, token) pair. Write only while that lock is held.
-            timeout: How many seconds to wait. The default is that of the store, engine or client.
-        """
-        return await self._commit(
-            self._writes.put(key, value, if_revision, ttl, lease, fence), timeout
-        )
 
     async def delete(
         self,
