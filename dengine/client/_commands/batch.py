@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple, Self
+from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from dengine._api.blocking import resolve, run_blocking
 from dengine._api.interfaces import AsyncBatch, BaseBatch, Batch
@@ -60,10 +60,12 @@ class Changes(BaseBatch):
     def __init__(
         self,
         send: Callable[[Request[Outcome]], Outcome | Awaitable[Outcome]],
+        limits: Callable[[], Any],
         if_revisions: Mapping[Bytes, int] | None,
         fence: Fence | None,
     ) -> None:
         self._request = send
+        self._get_limits = limits
         self._revision = 0
         self._json = messages()
         self._changes: list[Change] = []
@@ -187,15 +189,7 @@ class Changes(BaseBatch):
 class ClientBatch(Changes, Batch):
     """The batch that `Client.batch` returns."""
 
-    def __init__(
-        self,
-        send: Callable[[Request[Outcome]], Outcome],
-        limits: Callable[[], Limits],
-        if_revisions: Mapping[Bytes, int] | None,
-        fence: Fence | None,
-    ) -> None:
-        super().__init__(send, if_revisions, fence)
-        self._get_limits = limits
+    _get_limits: Callable[[], Limits]
 
     def _node_limits(self) -> Limits:
         if self._limits is None:
@@ -216,15 +210,7 @@ class ClientBatch(Changes, Batch):
 class AsyncClientBatch(Changes, AsyncBatch):
     """The batch that `AsyncClient.batch` returns."""
 
-    def __init__(
-        self,
-        send: Callable[[Request[Outcome]], Awaitable[Outcome]],
-        limits: Callable[[], Awaitable[Limits]],
-        if_revisions: Mapping[Bytes, int] | None,
-        fence: Fence | None,
-    ) -> None:
-        super().__init__(send, if_revisions, fence)
-        self._get_limits = limits
+    _get_limits: Callable[[], Awaitable[Limits]]
 
     async def __aenter__(self) -> Self:
         self._begin()
