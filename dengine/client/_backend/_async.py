@@ -162,12 +162,6 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
     ) -> tuple[later.transactions_async.AsyncReader, bool]:
         return AsyncClientReader(self, timeout), False
 
-    async def _read_entries(
-        self, bounds: later.transact.Bounds, limit: int | None, timeout: float | None
-    ) -> tuple[list[later.transact.KeyValue], int]:
-        selected = ranges.bounds(*bounds, limit, False, "linearizable")
-        return await self._read_all(ranges.entries(selected), timeout)
-
     # ------------------------------------------------------------------------------------ watches
     def _watch(
         self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None
@@ -250,5 +244,6 @@ class AsyncClientReader:
     async def range(
         self, bounds: later.transact.Bounds, limit: int | None
     ) -> list[later.transact.KeyValue]:
-        entries, _ = await self._client._read_entries(bounds, limit, self._timeout)
+        selected = ranges.bounds(*bounds, limit, False, "linearizable")
+        entries, _ = await self._client._read_all(ranges.entries(selected), self._timeout)
         return entries

@@ -157,12 +157,6 @@ class HttpBackend(BaseClient, Database):
     def _reader(self, timeout: float | None) -> tuple[later.transactions.Reader, bool]:
         return ClientReader(self, timeout), False
 
-    def _read_entries(
-        self, bounds: later.transact.Bounds, limit: int | None, timeout: float | None
-    ) -> tuple[list[later.transact.KeyValue], int]:
-        selected = ranges.bounds(*bounds, limit, False, "linearizable")
-        return self._read_all(ranges.entries(selected), timeout)
-
     # ------------------------------------------------------------------------------------ watches
     def _watch(
         self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None
@@ -245,5 +239,6 @@ class ClientReader:
     def range(
         self, bounds: later.transact.Bounds, limit: int | None
     ) -> list[later.transact.KeyValue]:
-        entries, _ = self._client._read_entries(bounds, limit, self._timeout)
+        selected = ranges.bounds(*bounds, limit, False, "linearizable")
+        entries, _ = self._client._read_all(ranges.entries(selected), self._timeout)
         return entries
