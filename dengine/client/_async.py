@@ -40,8 +40,8 @@ from dengine.client._commands.batch import DEFAULTS, LIMITS, AsyncClientBatch, L
 from dengine.client._commands.kv import Request
 from dengine.client._commands.puts import Retry
 from dengine.client._commands.ranges import Rows
-from dengine.client._commands.watch import WatchState
-from dengine.client._connection import Connection, Response, ResponseStream
+from dengine.client._commands.watch import AsyncConnect, WatchState
+from dengine.client._connection import Connection, Response
 from dengine.client._coroutines import Coroutines
 from dengine.client._deadline import Deadlines
 from dengine.client._groups import (
@@ -220,10 +220,7 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
         return self._known_limits
 
     def _open_watch(
-        self,
-        state: WatchState,
-        send: Callable[[Request[ResponseStream]], Awaitable[ResponseStream]],
-        timeout: float | None,
+        self, state: WatchState, send: AsyncConnect, timeout: float | None
     ) -> AsyncWatch:
         return AsyncClientWatch(state, send, timeout)
 
@@ -378,12 +375,7 @@ class AsyncItems(AsyncRangeIterator[T]):
 class AsyncClientWatch(BaseClientWatch, AsyncWatch):
     """The watch that `AsyncClient.watch` returns."""
 
-    def __init__(
-        self,
-        state: WatchState,
-        send: Callable[[Request[ResponseStream]], Awaitable[ResponseStream]],
-        timeout: float | None,
-    ) -> None:
+    def __init__(self, state: WatchState, send: AsyncConnect, timeout: float | None) -> None:
         super().__init__(state, send, timeout)
         self._lock = asyncio.Lock()
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import weakref
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Sequence
 from typing import Any, TypeVar
 
 from dengine import _later as later
@@ -21,8 +21,7 @@ from dengine._system.fork_hooks import call_after_fork
 from dengine.client import _tracing
 from dengine.client._auth import File, load_credentials
 from dengine.client._commands.kv import Request
-from dengine.client._commands.watch import WatchState
-from dengine.client._connection import ResponseStream
+from dengine.client._commands.watch import AsyncConnect, Connect, WatchState
 from dengine.client._deadline import Deadlines, needs_deadline
 from dengine.client._endpoint import Endpoint
 from dengine.client._leader import LeaderSearch
@@ -122,10 +121,7 @@ class BaseClientWatch(ABC):
     """The part of a client's watch that does not depend on how it waits."""
 
     def __init__(
-        self,
-        state: WatchState,
-        send: Callable[[Request[ResponseStream]], ResponseStream | Awaitable[ResponseStream]],
-        timeout: float | None,
+        self, state: WatchState, send: Connect | AsyncConnect, timeout: float | None
     ) -> None:
         self._state = state
         self._request = send

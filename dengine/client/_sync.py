@@ -27,8 +27,8 @@ from dengine.client._commands import kv, txn
 from dengine.client._commands.batch import LIMITS, ClientBatch
 from dengine.client._commands.kv import Request
 from dengine.client._commands.ranges import Rows
-from dengine.client._commands.watch import WatchState
-from dengine.client._connection import Connection, ResponseStream
+from dengine.client._commands.watch import Connect, WatchState
+from dengine.client._connection import Connection
 from dengine.client._retry import FIRST_WAIT_S
 
 T = TypeVar("T")
@@ -112,12 +112,7 @@ class Client(HttpBackend, Database):
             fence,
         )
 
-    def _open_watch(
-        self,
-        state: WatchState,
-        send: Callable[[Request[ResponseStream]], ResponseStream],
-        timeout: float | None,
-    ) -> Watch:
+    def _open_watch(self, state: WatchState, send: Connect, timeout: float | None) -> Watch:
         return ClientWatch(state, send, timeout)
 
     def _stream(self, request: Request[Rows[T]], timeout: float | None) -> Items[T]:
@@ -236,12 +231,7 @@ class Items(NoSet[T]):
 class ClientWatch(BaseClientWatch, Watch):
     """The watch that `Client.watch` returns."""
 
-    def __init__(
-        self,
-        state: WatchState,
-        send: Callable[[Request[ResponseStream]], ResponseStream],
-        timeout: float | None,
-    ) -> None:
+    def __init__(self, state: WatchState, send: Connect, timeout: float | None) -> None:
         super().__init__(state, send, timeout)
         self._lock = threading.Lock()
         run_blocking(self._start())

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Collection, Iterable
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -20,8 +20,7 @@ from dengine.client._base import BaseClient
 from dengine.client._commands import kv, leases, ranges, txn
 from dengine.client._commands.kv import Request
 from dengine.client._commands.machines import RemoteMachine
-from dengine.client._commands.watch import WatchState
-from dengine.client._connection import ResponseStream
+from dengine.client._commands.watch import AsyncConnect, WatchState
 from dengine.client._response import TRANSACTION_LIMITS
 
 if TYPE_CHECKING:
@@ -62,10 +61,7 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
 
     @abstractmethod
     def _open_watch(
-        self,
-        state: WatchState,
-        send: Callable[[Request[ResponseStream]], Awaitable[ResponseStream]],
-        timeout: float | None,
+        self, state: WatchState, send: AsyncConnect, timeout: float | None
     ) -> AsyncWatch:
         """Return a watch that connects, and reconnects, with `send`."""
 

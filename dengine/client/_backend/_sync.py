@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -19,8 +19,7 @@ from dengine.client._base import BaseClient
 from dengine.client._commands import kv, leases, ranges, txn
 from dengine.client._commands.kv import Request
 from dengine.client._commands.machines import RemoteMachine
-from dengine.client._commands.watch import WatchState
-from dengine.client._connection import ResponseStream
+from dengine.client._commands.watch import Connect, WatchState
 from dengine.client._response import TRANSACTION_LIMITS
 
 if TYPE_CHECKING:
@@ -58,12 +57,7 @@ class HttpBackend(BaseClient, Database):
         """Return all items of a streamed range, and the revision at which they were read."""
 
     @abstractmethod
-    def _open_watch(
-        self,
-        state: WatchState,
-        send: Callable[[Request[ResponseStream]], ResponseStream],
-        timeout: float | None,
-    ) -> Watch:
+    def _open_watch(self, state: WatchState, send: Connect, timeout: float | None) -> Watch:
         """Return a watch that connects, and reconnects, with `send`."""
 
     # ------------------------------------------------------------------------------------- writes

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections import deque
+from collections.abc import Awaitable, Callable
 from urllib.parse import quote
 
 from dengine import errors
@@ -24,6 +25,10 @@ from dengine.client._connection import (
 FIRST_BACKOFF_S = 0.05  # first backoff after a stream without progress; doubles each time
 MAX_BACKOFF_S = 1.0
 COMPACTED_ATTEMPTS = 10  # before giving up, since a busy proxy may pick the same node again
+
+# Sends the request of a watch, each time that it connects.
+Connect = Callable[[Request[ResponseStream]], ResponseStream]
+AsyncConnect = Callable[[Request[ResponseStream]], Awaitable[ResponseStream]]
 
 
 class WatchState:
