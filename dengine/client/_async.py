@@ -356,9 +356,9 @@ class AsyncItems(AsyncRangeIterator[T]):
                 while not self._rows.ready():
                     if not await readable(self._rows.fileno(), self._timeout):
                         raise self._rows.fail(f"no response for {self._timeout:g} s")
-        for item in self._rows:
-            return item
-        raise StopAsyncIteration
+        if self._rows.is_exhausted():
+            raise StopAsyncIteration
+        return self._rows.take()
 
     @property
     def revision(self) -> int:

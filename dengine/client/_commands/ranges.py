@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from binascii import a2b_base64
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
@@ -187,7 +187,7 @@ class Rows(Generic[T]):
         self.has_pairs = convert is _pairs
 
     def ready(self) -> bool:
-        """Return whether `next` can be called. If not, wait until `fileno` is readable."""
+        """Return whether a row or the end has arrived. If not, wait until `fileno` is readable."""
         while not self._items and not self._complete:
             if self._aborted:
                 advice = (
@@ -238,14 +238,6 @@ class Rows(Generic[T]):
     def fail(self, why: str, advice: str = "read it again") -> errors.UnavailableError:
         self.close()
         return errors.UnavailableError(f"the range read was interrupted: {why}")._advise(advice)
-
-    def __iter__(self) -> Iterator[T]:
-        return self
-
-    def __next__(self) -> T:
-        if self._items:
-            return self._items.popleft()
-        raise StopIteration
 
     def close(self) -> None:
         """End the iteration. The connection is aborted unless the response was read in full."""
