@@ -34,6 +34,11 @@ class TlsSocket:
         self.connected = False
         self.pending = b""  # ciphertext that the socket has not accepted yet
         self.pending_bytes = 0  # the number of plaintext bytes that it represents
+        self.fileno = sock.fileno
+        self.close = sock.close
+        self.shutdown = sock.shutdown
+        self.getsockopt = sock.getsockopt
+        self.setsockopt = sock.setsockopt
 
     def send(self, data: bytes | memoryview) -> int:
         """Send data. Bytes count as sent only once the socket has all of their ciphertext."""
@@ -98,19 +103,3 @@ class TlsSocket:
             self.incoming.write(data)
         else:
             self.incoming.write_eof()
-
-    # ------------------------------------------------------------------ delegated to the socket
-    def fileno(self) -> int:
-        return self.sock.fileno()
-
-    def close(self) -> None:
-        self.sock.close()
-
-    def shutdown(self, how: int) -> None:
-        self.sock.shutdown(how)
-
-    def getsockopt(self, level: int, option: int) -> int:
-        return self.sock.getsockopt(level, option)
-
-    def setsockopt(self, level: int, option: int, value: bytes) -> None:
-        self.sock.setsockopt(level, option, value)
