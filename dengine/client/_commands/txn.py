@@ -11,7 +11,7 @@ from binascii import b2a_base64
 from collections.abc import Callable, Mapping
 from reprlib import repr as shortened
 from typing import Any, TypeVar
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 from dengine import _later as later
 from dengine._model.arguments import (
@@ -134,16 +134,10 @@ def clear(
         "end": end,
         "limit": None if limit is None else str(int(limit)),
     }
-    query = "&".join(
-        [
-            f"{name}={quote(as_bytes(value), safe='')}"
-            for name, value in bounds.items()
-            if value is not None
-        ]
-    )
+    given = {name: as_bytes(value) for name, value in bounds.items() if value is not None}
     return Request(
         "DELETE",
-        f"/kv?{query}",
+        f"/kv?{urlencode(given, quote_via=quote)}",
         idempotency_header(),
         b"",
         lambda response: int(json.loads(response.body)["deleted"]),
