@@ -12,6 +12,7 @@ from dengine._api.backend import QueuePosition
 from dengine._model.arguments import check_consistency, check_key
 from dengine._model.types import Bytes, Consistency, Item
 from dengine.client._commands.kv import Request, escaped, idempotency_header
+from dengine.client._commands.ranges import bytes_in
 from dengine.client._connection import Response
 
 PATIENT = "Prefer: wait=6\r\n"
@@ -119,9 +120,8 @@ def item(key: Bytes, consistency: Consistency | None) -> Request[Item | None]:
         data = json.loads(response.body)
         if response.status == 404:
             return None
-        value = data.get("value")
         return Item(
-            a2b_base64(data["value_base64"]) if value is None else value.encode(),
+            bytes_in(data, "value"),
             data["created"],
             data["revision"],
             data["version"],
