@@ -60,13 +60,10 @@ def socket_path_of(text: str) -> str:
         ) from None
 
 
-def parts_of(text: str, what: str = "endpoint") -> tuple[str, str, int]:
-    """Return the scheme, host and port of a URL or HOST:PORT.
-
-    Raises ConfigError, whose message calls the value `what`.
-    """
+def parts_of(text: str) -> tuple[str, str, int]:
+    """Return the scheme, host and port of a URL or HOST:PORT. Raises ConfigError."""
     url = text.strip()
-    label = f"{what} {url!r}"
+    label = f"endpoint {url!r}"
     example = "use http://HOST:PORT, and separate several with commas"
     if url.startswith((".", "~", "/")) and not url.startswith("//"):
         raise errors.ConfigError(
@@ -77,7 +74,7 @@ def parts_of(text: str, what: str = "endpoint") -> tuple[str, str, int]:
     if "@" in url:  # checked first, because the other messages quote the URL
         scheme = next((each for each in ("http://", "https://") if url.startswith(each)), "")
         raise errors.ConfigError(
-            f"{what} {scheme}…@{url.rpartition('@')[2]}: has a password, which"
+            f"endpoint {scheme}…@{url.rpartition('@')[2]}: has a password, which"
             " would appear in logs; remove it, and pass the token with "
             "token= or in $DENGINE_ACCESS_TOKEN"
         )
