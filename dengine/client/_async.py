@@ -116,9 +116,6 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
     def __getstate__(self) -> dict[str, Any]:
         return super().__getstate__() | ({"max_calls": self._max_calls} if self._max_calls else {})
 
-    def __setstate__(self, arguments: dict[str, Any]) -> None:
-        AsyncClient.__init__(self, **arguments)
-
     async def close(self) -> None:
         """Close idle connections now, and the others when their calls end."""
         self._close()

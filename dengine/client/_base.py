@@ -85,6 +85,9 @@ class BaseClient:
             "certificate": (certificate, key),
         }
 
+    def __setstate__(self, arguments: dict[str, Any]) -> None:
+        type(self).__init__(self, **arguments)
+
     def _seconds(self, timeout: float | None) -> float:
         """Return the timeout of one call."""
         return self._timeout if timeout is None else check_timeout(timeout)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from dengine._api._sync import Database
 from dengine._api.blocking import run_blocking
@@ -74,9 +74,6 @@ class Client(HttpBackend, Database):
     ) -> None:
         self._renewers = {}
         super().__init__(endpoints, timeout, silence, token, ca, certificate)
-
-    def __setstate__(self, arguments: dict[str, Any]) -> None:
-        Client.__init__(self, **arguments)
 
     def __len__(self) -> int:
         return self.count()
