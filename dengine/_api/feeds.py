@@ -99,9 +99,7 @@ class Feed:
             event = await anext(watch, None) if isinstance(watch, AsyncWatch) else next(watch, None)
         except CompactedError:
             return await self.load()
-        except TimeoutError as error:
-            if isinstance(error, UnavailableError):
-                raise
+        except TimeoutError:
             return Event(watch.revision, ())
         return Event(self.loaded, ()) if event and event.revision <= self.loaded else event
 
