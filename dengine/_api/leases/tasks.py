@@ -57,7 +57,6 @@ class AsyncLease(AsyncLeaseRequests):
         super().__init__(ttl, timeout)
         self._backend = backend
         self._cancelled = False  # this lease has cancelled the block
-        self._exited = False  # the block has ended, so there is nothing to cancel
         self._timer: asyncio.Handle | None = None
 
     async def __aenter__(self) -> Self:
@@ -85,7 +84,7 @@ class AsyncLease(AsyncLeaseRequests):
         left = self.remaining
         if left:
             self._timer = self._loop.call_later(min(left, RECHECK_S), self._check_lost)
-        elif self._why != ENDED and not (self._exited or self._cancelled):
+        elif self._why != ENDED and not (self._exiting or self._cancelled):
             self._cancelled = True
             self._task.cancel()
 
@@ -95,7 +94,6 @@ class AsyncLease(AsyncLeaseRequests):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._exited = True
         self._block = ended_block
         if self._timer is not None:
             self._timer.cancel()
