@@ -9,12 +9,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from functools import cached_property, partial
-from typing import (
-    TYPE_CHECKING,
-    Any,
-    TypeVar,
-    get_type_hints,
-)
+from typing import Any, TypeVar, get_type_hints
 
 import msgspec
 
@@ -36,9 +31,6 @@ from dengine._values.records import (
 )
 from dengine._values.unknown_fields import Merger, unknown_in
 from dengine.errors import ConfigError, RequestError
-
-if TYPE_CHECKING:
-    pass
 
 T = TypeVar("T")
 ENCODER = msgspec.msgpack.Encoder(enc_hook=encode_model)
@@ -131,19 +123,16 @@ class Method:
         return parameters, hints
 
     def prepare_result(self, declared: object) -> None:
-        self.returns = declared
         self.decode_result: Decode | None = None  # None if results stay plain data
-        self.reinitializes = False  # decoding a result runs initializers, which may alter it
         if not any(declared is kind for kind in (Any, *SCALARS)):
             with suppress(TypeError):  # msgspec does not support the annotation
                 kind = decodable(declared)
                 self.decode_result = decoder_of(msgspec.msgpack, kind)
                 self.check_result = losses.checker(kind, is_declared_only=True)
         if self.decode_result is not None:
-            self.reinitializes = any(map(has_initializer, types_in(declared)))
-            self.has_records = any(
-                field_names(t) for t in types_in(declared) if isinstance(t, type)
-            )
+            types = types_in(declared)
+            self.reinitializes = any(map(has_initializer, types))  # decoding may alter a result
+            self.has_records = any(field_names(t) for t in types if isinstance(t, type))
 
     def prepare_arguments(self, declared: tuple[object, ...]) -> None:
         kinds = tuple(map(decodable, declared))
