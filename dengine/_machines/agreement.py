@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from dengine._core.calls.machines import build_command
 from dengine._machines.method import ENCODER
@@ -25,6 +26,7 @@ MIN_COPY_S = 1.0  # within these bounds
 MAX_COPY_S = 60.0
 
 
+@dataclass(eq=False, repr=False)
 class Agreement:
     """Sends a runner's internal commands. Its methods run in `loop`, unless noted otherwise.
 
@@ -32,25 +34,18 @@ class Agreement:
     only on failure.
     """
 
-    def __init__(
-        self,
-        runner: Runner,
-        loop: asyncio.AbstractEventLoop,
-        append: Callable[[bytes], asyncio.Future[int]],
-        append_quietly: Callable[[bytes], asyncio.Future[int]],
-    ) -> None:
-        self.runner = runner
-        self.loop = loop
-        self.append = append
-        self.append_quietly = append_quietly
-        self.caught_up = False  # the node has seen the whole log since it started
-        self.transfer: asyncio.Task[None] | None = None  # sends our state to another node
-        self.sent: tuple[int, int] | None = None  # (`confirmed`, `resets`) at the last record
-        self.full = False  # that record was rejected for lack of space
-        self.settled = 0  # `runner.settled` after the last step
-        self.waited_s = 0.0  # how long it has stayed there, while later commands have run
-        self.requested_for = 0  # the command for which we last asked for a state
-        self.requested_at = -MAX_COPY_S  # and when, in monotonic time
+    runner: Runner
+    loop: asyncio.AbstractEventLoop
+    append: Callable[[bytes], asyncio.Future[int]]
+    append_quietly: Callable[[bytes], asyncio.Future[int]]
+    caught_up: bool = False  # the node has seen the whole log since it started
+    transfer: asyncio.Task[None] | None = None  # sends our state to another node
+    sent: tuple[int, int] | None = None  # (`confirmed`, `resets`) at the last record
+    full: bool = False  # that record was rejected for lack of space
+    settled: int = 0  # `runner.settled` after the last step
+    waited_s: float = 0.0  # how long it has stayed there, while later commands have run
+    requested_for: int = 0  # the command for which we last asked for a state
+    requested_at: float = -MAX_COPY_S  # and when, in monotonic time
 
     def note_progress(self) -> None:
         """Start the wait for an outcome anew, as `runner.settled` has changed."""
