@@ -32,7 +32,7 @@ from dengine._core.node.status import has_writes, report
 from dengine._machines.agreement import POLL_S, STUCK_S, Agreement
 from dengine._machines.base import Machine
 from dengine._machines.command_results import outcome_unknown, run_query
-from dengine._machines.divergence import DivergenceDetector, run_in_child
+from dengine._machines.divergence import DivergenceDetector
 from dengine._machines.method import Method
 from dengine._machines.runner import Runner
 from dengine._machines.state import decimal_settings, log
@@ -137,7 +137,6 @@ class AsyncRunner:
         self.detector = DivergenceDetector(
             self.runner,
             agreement.report,
-            run_in_child,
             is_idle=lambda: len(members(driver)) < 2 or not agreement.caught_up,
         )
         attach_runner(driver, self.on_commands)

@@ -69,22 +69,19 @@ class Round(NamedTuple):
 class DivergenceDetector:
     """Compares this node's state with those of its peers.
 
-    `send` appends an internal command to the log, from any thread. `in_child(work, done)` runs
-    `work` in a child process and passes the result to `done`. `is_idle` returns whether there is
-    nothing to compare with, since the node is the only member or is still catching up.
+    `send` appends an internal command to the log, from any thread. `is_idle` returns whether there
+    is nothing to compare with, since the node is the only member or is still catching up.
     """
 
     def __init__(
         self,
         runner: Runner,
         send: Callable[[bytes, tuple[object, ...]], object],
-        in_child: Callable[[Callable[[], bytes], Callable[[bytes], object]], object],
         is_idle: Callable[[], bool] = lambda: False,
     ) -> None:
         self.runner = runner
         self.node = runner.node
         self.send = send
-        self.in_child = in_child
         self.is_idle = is_idle
         self.intervals: deque[Interval] = deque(maxlen=MAX_INTERVALS)
         self.suspects: list[Interval] = []  # the one being searched, which a copy would push out
@@ -173,10 +170,17 @@ class DivergenceDetector:
         self.searched.add(Round(first, last, step))
         if (interval := self.interval_of(last)) is None or not interval.state:
             return
-        self.in_child(
-            lambda: self.sample(interval, first, last, step),
-            lambda hashes: self.send(SAMPLES, (self.node, first, last, step, hashes)),
-        )
+
+        def on_exit(hashes: bytes | None, error: str) -> None:
+            if hashes is None:
+                log.error("cannot compare the states of two nodes: %s", error)
+            else:
+                self.send(SAMPLES, (self.node, first, last, step, hashes))
+
+        try:
+            fork.fork(lambda: self.sample(interval, first, last, step), on_exit)
+        except OSError as error:
+            on_exit(None, str(error))
 
     def sample(self, interval: Interval, first: int, last: int, step: int) -> bytes:
         """Replay the interval and return the hashes. Overwrites the state, so run it in a child."""
@@ -236,21 +240,6 @@ def report_unknown_cause(number: int) -> None:
         number,
         OR_DEPLOYMENT,
     )
-
-
-def run_in_child(work: Callable[[], bytes], done: Callable[[bytes], object]) -> None:
-    """Run `work` in a forked process, then call `done` with its result in another thread."""
-
-    def on_exit(result: bytes | None, error: str) -> None:
-        if result is None:
-            log.error("cannot compare the states of two nodes: %s", error)
-        else:
-            done(result)
-
-    try:
-        fork.fork(work, on_exit)
-    except OSError as error:
-        on_exit(None, str(error))
 
 
 def digest(state: bytes) -> bytes:

@@ -146,10 +146,11 @@ def test_single_node_starts_comparing_states_when_a_member_joins(
     run(main())
 
 
-def test_earlier_divergence_is_not_blamed_on_later_commands() -> None:
+def test_earlier_divergence_is_not_blamed_on_later_commands(monkeypatch) -> None:
     runner, searches = Runner({"ledger": Ledger()}), []
     runner.node = 1
-    detector = DivergenceDetector(runner, lambda *_: None, lambda *_: searches.append(1))
+    monkeypatch.setattr("dengine._system.fork.fork", lambda *_: searches.append(1))
+    detector = DivergenceDetector(runner, lambda *_: None)
     detector.intervals.extend(Interval(first, b"state", [b"order"] * 10) for first in (10, 20))
     for number, hashes, expected in ((10, b"aa", 0), (20, b"ab", 1), (30, b"cd", 1)):
         for node, hash in enumerate(hashes, 1):
@@ -160,7 +161,7 @@ def test_earlier_divergence_is_not_blamed_on_later_commands() -> None:
 @pytest.mark.parametrize("was_compared", [False, True])
 def test_first_command_is_blamed_only_if_the_states_were_equal_before(was_compared, caplog) -> None:
     (runner := Runner({"ledger": Ledger()})).node = 1
-    detector = DivergenceDetector(runner, print, print)
+    detector = DivergenceDetector(runner, print)
     detector.intervals.append(Interval(10, b"state", [build_command(b"ledger.pay/1", b"\x90")]))
     for node in (1, 2):
         if was_compared:

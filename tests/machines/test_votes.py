@@ -31,7 +31,7 @@ def test_most_common_hash_wins_or_else_the_first(hashes, outvoted, is_final):
     for node in range(1, len(hashes) + 1):
         runner = Runner({"ledger": Ledger()})
         runner.node, runner.peers = node, lambda node=node: [*{1, 2, 3} - {node}]
-        detector = DivergenceDetector(runner, print, print)
+        detector = DivergenceDetector(runner, print)
         for other, hash in enumerate(hashes, 1):
             detector.compare(other, 10, hash.encode())
         found += [node] * (runner.outvoted == 10)
