@@ -107,10 +107,13 @@ class DivergenceDetector:
         def saved(state: bytes) -> None:
             interval.state = state
             if is_announced:  # or the others would attribute the hash to the previous program
-                self.send(STATE, (self.node, interval.first, digest(self.runner.comparable(state))))
+                self.send(STATE, (self.node, interval.first, self.hash_of(state)))
 
         if not self.runner.saving:
             self.runner.save(saved)
+
+    def hash_of(self, state: bytes) -> bytes:
+        return blake2b(self.runner.comparable(state), HASH_BYTES)
 
     def compare(self, node: int, number: int, hash: bytes) -> None:
         """Handle a STATE command, and start a search if the hashes differ."""
@@ -193,7 +196,7 @@ class DivergenceDetector:
             if command:
                 runner.replay(number, command)
             if number > first and ((number - first) % step == 0 or number == last):
-                hashes.append(digest(runner.comparable(runner.dump())))
+                hashes.append(self.hash_of(runner.dump()))
         return b"".join(hashes)
 
     def narrow(self, node: int, first: int, last: int, step: int, hashes: bytes) -> None:
@@ -240,10 +243,6 @@ def report_unknown_cause(number: int) -> None:
         number,
         OR_DEPLOYMENT,
     )
-
-
-def digest(state: bytes) -> bytes:
-    return blake2b(state, HASH_BYTES)
 
 
 def first_difference(one: bytes, two: bytes) -> int | None:
