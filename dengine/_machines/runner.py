@@ -16,7 +16,6 @@ import decimal
 import math
 import threading
 import time
-import traceback
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from functools import partial
@@ -592,14 +591,14 @@ class Runner(MachineSet):
                     error,
                 )
         started = time.monotonic()
-        state = self.try_dump()
+        state = self.try_save(self.dump)
         self.quick = time.monotonic() - started < QUICK_S
         if state is not None:
             finish(state, "", self)
 
     def save_now(self) -> None:
         """Like `save`, but always in this process."""
-        if (state := self.try_dump()) is not None:
+        if (state := self.try_save(self.dump)) is not None:
             self.add_save(Save(self.number, state, self.copy_decimal_context()))
 
     def add_save(self, save: Save) -> None:
@@ -633,12 +632,7 @@ class Runner(MachineSet):
 
     def pieces_for_next_start(self) -> Iterable[bytes]:
         """Like `pieces`, but log a failure. The next start then runs the commands again."""
-        try:
-            return self.pieces()
-        except (Exception, SystemExit) as error:  # raised by the application's `save`
-            pass_interrupt(error)
-            self.report_save_error(traceback.format_exc())
-            return ()
+        return self.try_save(self.pieces) or ()
 
     @property
     def saved_size(self) -> int:

@@ -62,6 +62,7 @@ log = logging.getLogger("dengine.machines")
 Handler = Callable[..., object]  # runs a command
 DecodeArguments = Callable[[bytes], Sequence[object]]
 F = TypeVar("F", bound=Callable[..., object])
+T = TypeVar("T")
 decimal_settings = attrgetter("prec", "rounding")
 
 
@@ -296,10 +297,10 @@ class MachineSet:
         data, notes.defaults[name] = serialization.dumps_with_defaults(vars(machine), initial)
         return data + UNUSED if digest_in(data) == digest_in(self.initial[name]) else data
 
-    def try_dump(self) -> bytes | None:
-        """Like `dump`, but log a failure and return None."""
+    def try_save(self, save: Callable[[], T]) -> T | None:
+        """Call `dump`, or a function that uses it. Log a failure and return None."""
         try:
-            return self.dump()
+            return save()
         except (Exception, SystemExit) as error:  # raised by the application's `save`
             pass_interrupt(error)
             self.report_save_error(traceback.format_exc())
@@ -385,7 +386,7 @@ class MachineSet:
         key, cache_result, _ = self.context.enter(command)
         handler, args = self.decode(command)
         is_checked = self.check_refusals and machine_of(key) not in self.versions.undoing
-        before = (self.try_dump() or b"") if is_checked else b""
+        before = (self.try_save(self.dump) or b"") if is_checked else b""
         try:
             result = handler(*args)
         except Refused as error:
