@@ -49,14 +49,7 @@ from dengine._machines.state import (
     machine_of,
     stored_label,
 )
-from dengine._machines.verdicts import (
-    Raised,
-    StateAfter,
-    Transfer,
-    Verdicts,
-    outcomes_record,
-    pieces_of,
-)
+from dengine._machines.verdicts import Raised, StateAfter, Verdicts, outcomes_record, pieces_of
 from dengine._machines.versions import ANNOUNCE
 from dengine._model.interrupts import pass_interrupt
 from dengine._system import fork
@@ -619,8 +612,7 @@ class Runner(MachineSet):
 
     def pieces(self, sender: int = 0) -> Iterator[bytes]:
         """Return the commands that log the state as of the last final outcome."""
-        transfer = Transfer(sender, self.settled, self.verdicts.read)
-        return pieces_of(transfer, self.at_settled(self.dump))
+        return pieces_of(sender, self.settled, self.verdicts.read, self.at_settled(self.dump))
 
     def announcement(self) -> bytes:
         return build_command(ANNOUNCE, ENCODER.encode((self.node, self.versions.announcement())))

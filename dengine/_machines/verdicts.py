@@ -168,7 +168,7 @@ def outcomes_record(first: int, last: int, raised: dict[int, Raised]) -> bytes:
     return build_command(OUTCOMES, args, settled=0)
 
 
-def pieces_of(transfer: Transfer, state: bytes) -> Iterator[bytes]:
+def pieces_of(node: int, number: int, read: int, state: bytes) -> Iterator[bytes]:
     for at in range(0, len(state), PIECE_BYTES):
-        args = *transfer, at, len(state), state[at : at + PIECE_BYTES]
+        args = node, number, read, at, len(state), state[at : at + PIECE_BYTES]
         yield build_command(PIECE, ENCODER.encode(args))
