@@ -520,7 +520,7 @@ class Linked(ByName):
 def has_changed_keys(container: Collection[object]) -> bool:
     """A copy keeps the stored hashes, while keys from an iterator are hashed again.
 
-    The copy of an OrderedDict does not keep them; see `KeyRecorder`.
+    The copy of an OrderedDict does not keep them; see `loses_ordered_keys`.
     """
     copy = set(dict(container) if isinstance(container, dict) else container)
     return copy != set(iter(container))
@@ -572,33 +572,24 @@ class Restricted(pickle.Unpickler):
         return Unknown
 
 
-class KeyRecorder(Restricted):
-    """Records the hash that each key has when it is added to an OrderedDict."""
-
-    def __init__(self, data: bytes) -> None:
-        super().__init__(io.BytesIO(data[DIGEST:]))
-        self.hashes: list[tuple[object, int]] = []
-
-    def find_class(self, module: str, name: str) -> object:
-        hashes = self.hashes
-        if (found := super().find_class(module, name)) is not OrderedDict:
-            return found
-
-        class Recording(OrderedDict[object, object]):
-            def __setitem__(self, key: object, value: object) -> None:
-                hashes.append((key, hash(key)))
-                super().__setitem__(key, value)
-
-        return Recording
-
-
 def loses_ordered_keys(data: bytes) -> bool:
     """Return whether loading adds a half-built key to an OrderedDict, and then changes its hash."""
     if b"OrderedDict" not in data:
         return False
-    recorder = KeyRecorder(data)
-    recorder.load()
-    return any(hash(key) != added_with for key, added_with in recorder.hashes)
+    hashes: list[tuple[object, int]] = []  # each key, and its hash when it was added
+
+    class Recording(OrderedDict[object, object]):
+        def __setitem__(self, key: object, value: object) -> None:
+            hashes.append((key, hash(key)))
+            super().__setitem__(key, value)
+
+    class Recorder(Restricted):
+        def find_class(self, module: str, name: str) -> object:
+            found = super().find_class(module, name)
+            return Recording if found is OrderedDict else found
+
+    Recorder(io.BytesIO(data[DIGEST:])).load()
+    return any(hash(key) != added_with for key, added_with in hashes)
 
 
 def canonical(value: object) -> bytes:
