@@ -179,7 +179,9 @@ def record(kind: type, values: Values) -> object:
     new = [name for name in (*names, *private) if name not in known and name not in unset]
     if not new or is_dataclass_or_attrs(kind):
         return restore(kind, values)
-    Copier(out := io.BytesIO(), PROTOCOL).dump(values)
+    copier = ByName(out := io.BytesIO(), PROTOCOL)
+    copier.build = restore  # for a copy that, unlike `deepcopy`, runs no initializer
+    copier.dump(values)
     copy = pickle.loads(out.getvalue())
     source = initialized(kind, copy)
     found = [name for name in new if hasattr(source, name)]
@@ -402,7 +404,7 @@ def is_filled_in(kind: type, name: str) -> bool:
 class ByName(pickle.Pickler):
     """Pickles fields by name, so that a later version of the program can add fields."""
 
-    build = staticmethod(record)
+    build: Callable[[type, Values], object] = staticmethod(record)
     unused: dict[type, Values] | None = None  # collects the defaults that all records have
 
     def reducer_override(self, value: Any) -> Any:
@@ -431,12 +433,6 @@ class ByName(pickle.Pickler):
         if self.unused is not None and (defaults := self.unused.get(kind)) != {}:
             self.unused[kind] = equal_in(values, defaults or defaults_in(kind, values))
         return self.build, (kind, values)
-
-
-class Copier(ByName):
-    """Pickles for a copy that, unlike `deepcopy`, runs no initializer."""
-
-    build = staticmethod(restore)
 
 
 class Canonical(ByName):
