@@ -82,11 +82,6 @@ class Connection:
 connection_to: Callable[[Any], Connection] = cache(Connection)
 
 
-def store_at(url: Url) -> Store | Client:
-    """Return the store or client that this process's backends use for a URL."""
-    return connection_to(url).store()
-
-
 class Backend:
     """Checks its URL at once, but connects on first use, as frameworks are set up on import."""
 

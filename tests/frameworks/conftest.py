@@ -5,7 +5,8 @@ from traceback import walk_stack
 import pytest
 
 from dengine.client._base import BaseClient
-from dengine.contrib._backend import Backend, store_at
+from dengine.contrib._backend import Backend
+from tests.frameworks.stores import store_at
 from tests.frameworks.upstream import SETUPS, url_of
 
 

@@ -23,10 +23,11 @@ from limits.strategies import STRATEGIES, MovingWindowRateLimiter
 import dengine
 from dengine._api import transact
 from dengine.contrib import cachelib, django
-from dengine.contrib._backend import connection_to, store_at
+from dengine.contrib._backend import connection_to
 from dengine.contrib.apscheduler import DengineJobStore
 from dengine.contrib.huey import DengineHuey
 from dengine.contrib.limits import DengineStorage
+from tests.frameworks.stores import store_at
 from tests.support.cluster import eventually
 from tests.support.volumes import needs_mounts, run_on_volume
 

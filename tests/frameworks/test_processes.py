@@ -2,9 +2,9 @@
 
 import pytest
 
-from dengine.contrib._backend import store_at
 from dengine.contrib.huey import DengineStorage
 from tests.frameworks import callers, failover
+from tests.frameworks.stores import store_at
 from tests.support.cluster import eventually
 
 pytestmark = pytest.mark.long

@@ -8,8 +8,9 @@ from flask_caching import Cache as FlaskCache
 
 from dengine.cache import _entries
 from dengine.contrib import cachelib, django, flask_caching, limits
-from dengine.contrib._backend import store_at, warn_once
+from dengine.contrib._backend import warn_once
 from dengine.errors import UnavailableError
+from tests.frameworks.stores import store_at
 from tests.frameworks.upstream import cluster_url
 from tests.support.cluster import Cluster, eventually
 

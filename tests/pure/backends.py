@@ -8,7 +8,7 @@ from limits import parse, storage, strategies
 
 import dengine.contrib.limits  # noqa: F401 - registers its schemes
 from dengine.contrib import apscheduler, cachelib, django, huey
-from dengine.contrib._backend import store_at
+from dengine.contrib._backend import connection_to
 
 url = sys.argv[1]
 
@@ -31,4 +31,4 @@ scheduler.start(paused=True)
 scheduler.add_job(print, "date", run_date=datetime(2100, 1, 1, tzinfo=UTC), id="later")
 assert [job.id for job in scheduler.get_jobs()] == ["later"]
 scheduler.shutdown()
-store_at(url).close()
+connection_to(url).store().close()
