@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import os
-import pickle
 import threading
 import time
 from collections.abc import Callable, Iterable
@@ -23,7 +22,7 @@ from django.core.exceptions import ImproperlyConfigured
 from dengine._api.many import Progress
 from dengine._connect import Url, parse
 from dengine._system.threads import start_thread
-from dengine._values.codecs import Codec
+from dengine._values.codecs import codec_of
 from dengine.cache import MAX_BYTES
 from dengine.contrib._backend import connection_to, segment, warn_once
 from dengine.contrib._cache import CacheBackend, FrameworkCache
@@ -40,7 +39,7 @@ from dengine.errors import (
 
 log = logging.getLogger("dengine.cache")
 OPTIONS = ("MAX_BYTES", "IGNORE_EXCEPTIONS")
-PICKLE = Codec(partial(pickle.dumps, protocol=5), pickle.loads)
+PICKLE = codec_of("pickle")
 TIMEOUT_S = 1  # of a cluster's client with IGNORE_EXCEPTIONS; enough for a normal election
 PROBE_S = 0.1
 T = TypeVar("T")
