@@ -17,6 +17,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from dengine._system.backend import PORTABLE
+from dengine._system.stdio import write
 from dengine._system.threads import start_thread
 
 TIMEOUT_S = 600.0  # a child that takes longer is killed
@@ -123,7 +124,7 @@ def run(work: Callable[[], bytes], target: int) -> None:
         head = FAILED
         data = traceback.format_exc().encode(errors="replace")
     write(target, head)
-    write(target, data)
+    write(target, memoryview(data))  # so that a partial write copies nothing
 
 
 def isolate(target: int) -> None:
@@ -147,12 +148,6 @@ def close_other_descriptors(keep: int = -1) -> None:
         if fd > 2 and fd != keep:
             with suppress(OSError):  # listdir's own descriptor is already closed
                 os.close(fd)
-
-
-def write(target: int, data: bytes) -> None:
-    rest = memoryview(data)
-    while rest:
-        rest = rest[os.write(target, rest[:CHUNK]) :]
 
 
 # ----------------------------------------------------------------------------------- in the parent

@@ -75,7 +75,7 @@ def has_terminal() -> bool:
     return True
 
 
-def write(fd: int, data: bytes) -> None:
+def write(fd: int, data: bytes | memoryview) -> None:
     """Write all of `data`, even if another process made `fd` non-blocking. May raise OSError."""
     while data:
         try:
