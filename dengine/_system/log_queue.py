@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import os
 import threading
-import weakref
 from collections import deque
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from dengine._system.threads import start_thread
@@ -24,20 +22,20 @@ MAX_LINES = 1000  # maximum queued lines
 IDLE_S = 1.0  # the thread exits after this long without a line
 FORK_S = 0.2  # how long a fork waits for a delivery in progress, which may hold locks
 
-_all: weakref.WeakSet[LogQueue[object]] = weakref.WeakSet()
-
 
 class LogQueue(Generic[T]):
     """Calls `deliver(line, lost)` for each line, where `lost` lines were dropped just before it.
 
-    `deliver` must handle its own errors.
+    `deliver` must handle its own errors. A queue lives as long as its process.
     """
 
     def __init__(self, deliver: Callable[[T, int], None], name: str) -> None:
         self._deliver = deliver
         self._name = name
         self._reset()
-        _all.add(self)  # type: ignore[arg-type]
+        os.register_at_fork(  # the child discards the parent's lines
+            before=self.before_fork, after_in_parent=self.after_fork, after_in_child=self._reset
+        )
 
     def _reset(self) -> None:
         self._lines: deque[T] = deque()
@@ -129,27 +127,7 @@ class LogQueue(Generic[T]):
         """Wait for the current delivery, since its locks would never be released in the child."""
         self._delivering.acquire(timeout=FORK_S)
 
-    def after_fork(self, *, child: bool) -> None:
-        """Discard the parent's lines in the child, and resume delivery in the parent."""
-        if child:
-            self._reset()
-        else:
-            with suppress(RuntimeError):  # this thread's wait timed out
-                self._delivering.release()
-
-
-def _before_fork() -> None:
-    for queue in list(_all):
-        queue.before_fork()
-
-
-def _after_fork(*, child: bool) -> None:
-    for queue in list(_all):
-        queue.after_fork(child=child)
-
-
-os.register_at_fork(
-    before=_before_fork,
-    after_in_parent=partial(_after_fork, child=False),
-    after_in_child=partial(_after_fork, child=True),
-)
+    def after_fork(self) -> None:
+        """Resume delivery in the parent."""
+        with suppress(RuntimeError):  # this thread's wait timed out
+            self._delivering.release()

@@ -194,7 +194,7 @@ def test_first_use_takes_import_locks_in_order(where):
 def test_log_is_delivered_after_two_threads_have_forked_at_once(monkeypatch):
     def fork():
         queue.before_fork()  # times out
-        queue.after_fork(child=False)
+        queue.after_fork()
 
     monkeypatch.setattr(log_queue, "FORK_S", 0.01)
     lines = SimpleQueue()
@@ -202,6 +202,6 @@ def test_log_is_delivered_after_two_threads_have_forked_at_once(monkeypatch):
     queue.before_fork()
     with ThreadPoolExecutor(1) as other:
         other.submit(fork).result()
-    queue.after_fork(child=False)
+    queue.after_fork()
     queue.put("line")
     assert lines.get(timeout=WAIT_S) == "line"
