@@ -16,7 +16,7 @@ from dengine._node.datadir import has_node
 from dengine._node.resolver import reason
 from dengine._node.transport import HANDSHAKE_S, dial
 from dengine._security.tls import identity_of
-from dengine._system.rate_limiter import LogRateLimiter, with_count
+from dengine._system.rate_limiter import LogRateLimiter
 from dengine.config._schema import LEARNER, split_address
 
 if TYPE_CHECKING:
@@ -48,18 +48,14 @@ async def cluster_to_join(config: Config) -> int:
             except (OSError, TimeoutError, ValueError) as error:
                 why = reason(error)
             refused.append(f"node {member.id} at {member.address}: {why}")
-        if times := limiter.due("waits"):
-            log.warning(
-                "%s",
-                with_count(
-                    "this node waits to join the cluster, but no node in cluster.initial_cluster "
-                    f"responds ({'; '.join(refused)}); start one, or correct its address"
-                    if refused
-                    else "cluster.join is set and the directory is empty; waiting for "
-                    "`dengine restore`",
-                    times,
-                ),
-            )
+        limiter.warn(
+            log,
+            "waits",
+            "this node waits to join the cluster, but no node in cluster.initial_cluster "
+            f"responds ({'; '.join(refused)}); start one, or correct its address"
+            if refused
+            else "cluster.join is set and the directory is empty; waiting for `dengine restore`",
+        )
         await asyncio.sleep(RETRY_S)
     return 0
 

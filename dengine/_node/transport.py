@@ -24,7 +24,7 @@ import uvloop
 
 from dengine._core.calls.pacing import Queue
 from dengine._node.resolver import connect
-from dengine._system.rate_limiter import LogRateLimiter, with_count
+from dengine._system.rate_limiter import LogRateLimiter
 from dengine._system.tls_errors import explain_tls_error
 
 if TYPE_CHECKING:
@@ -274,9 +274,8 @@ class Listener:
         self._log_refusal(host, "it does not use TLS")
 
     def _log_refusal(self, host: str, why: str) -> None:
-        if times := self._limiter.due((host, why)):
-            who = "a node" if self._peers else "a client"
-            log.warning("%s", with_count(f"refused {who} at {host}: {why}", times))
+        who = "a node" if self._peers else "a client"
+        self._limiter.warn(log, (host, why), f"refused {who} at {host}: {why}")
 
 
 def wake(waiting: asyncio.Future[None]) -> None:

@@ -2,7 +2,10 @@
 
 import time
 from collections.abc import Hashable
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from logging import Logger
 
 PAUSE_S = 60.0  # the first interval between repeats
 LONGEST_PAUSE_S = 3600.0
@@ -48,6 +51,11 @@ class LogRateLimiter:
             return 1
         entry.suppressed += 1
         return self._next_interval(entry, now) if now >= entry.since + entry.pause else None
+
+    def warn(self, log: "Logger", key: Hashable, text: str) -> None:
+        """Record an occurrence, and log `text` as a warning unless it is suppressed."""
+        if times := self.due(key):
+            log.warning("%s", with_count(text, times), stacklevel=2)
 
     def overdue(self) -> list[tuple[Any, int]]:
         """Return (latest line, count) for each suppressed message that is now due."""

@@ -20,7 +20,7 @@ import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from dengine._system.rate_limiter import LogRateLimiter, with_count
+from dengine._system.rate_limiter import LogRateLimiter
 from dengine._system.threads import start_thread
 
 if TYPE_CHECKING:
@@ -112,12 +112,6 @@ class Systemd:
         except BlockingIOError:
             raise
         except OSError as error:
-            if times := self._limiter.due("silent"):
-                log.warning(
-                    "%s",
-                    with_count(
-                        f"cannot notify systemd: $NOTIFY_SOCKET = "
-                        f"{self._address.replace(chr(0), '@')}: {error.strerror}",
-                        times,
-                    ),
-                )
+            address = self._address.replace("\0", "@")
+            text = f"cannot notify systemd: $NOTIFY_SOCKET = {address}: {error.strerror}"
+            self._limiter.warn(log, "silent", text)
