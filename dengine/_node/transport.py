@@ -308,27 +308,23 @@ async def dial(
     With `tls.mixed`, falls back to plaintext if the peer does not use TLS. Raises OSError, or
     UnicodeError for an invalid host name.
     """
+
+    async def attempt(tls: TlsOptions) -> T:
+        connection = await connect(host, port)
+        try:
+            return await begin(connection, tls)
+        except BaseException:
+            connection.close()
+            raise
+
     if identity is None:
-        return await _begin_or_close(begin, await connect(host, port), {})
-    tls: TlsOptions = {"ssl": identity.contexts.outgoing, "server_hostname": host}
+        return await attempt({})
     try:
-        return await _begin_or_close(begin, await connect(host, port), tls)
+        return await attempt({"ssl": identity.contexts.outgoing, "server_hostname": host})
     except ssl.SSLError as error:
         if not identity.mixed or isinstance(error, ssl.SSLCertVerificationError):
             raise ConnectionError(explain_tls_error(error, "tls.authority")) from None
     except ConnectionResetError:
         if not identity.mixed:
             raise
-    return await _begin_or_close(begin, await connect(host, port), {})
-
-
-async def _begin_or_close(
-    begin: Callable[[socket.socket, TlsOptions], Awaitable[T]],
-    connection: socket.socket,
-    tls: TlsOptions,
-) -> T:
-    try:
-        return await begin(connection, tls)
-    except BaseException:
-        connection.close()
-        raise
+    return await attempt({})
