@@ -246,7 +246,10 @@ def _bind(number: str, port: int) -> socket.socket:
     family, kind, protocol, _, where = socket.getaddrinfo(
         number, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST
     )[0]
-    sock = _socket(family, kind, protocol)
+    sock = socket.socket(family, kind, protocol)
+    if family == socket.AF_INET6:
+        with suppress(OSError):  # let :: cover IPv4 too
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
     try:
         if PORTABLE:  # only Linux can undo listen(), so just bind, exclusively if possible
             with suppress(OSError):
@@ -262,14 +265,6 @@ def _bind(number: str, port: int) -> socket.socket:
     except OSError:
         sock.close()
         raise
-    return sock
-
-
-def _socket(family: int, kind: int = socket.SOCK_STREAM, protocol: int = 0) -> socket.socket:
-    sock = socket.socket(family, kind, protocol)
-    if family == socket.AF_INET6:
-        with suppress(OSError):  # let :: cover IPv4 too
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
     return sock
 
 
