@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 FIRST_PAGE_ITEMS = 100  # an iterator's pages grow from here, since many are abandoned early
 PAGE_BYTES = 160 << 10  # of an iterator; a page fits the socket's buffer and the CPU's cache
 Pair = tuple[bytes, bytes]
+S = TypeVar("S")
 T = TypeVar("T")
 
 DECODE: dict[int, Callable[[bytes], RowPage[Any]]] = {
@@ -46,9 +47,10 @@ DECODE_FIRST: dict[int, Callable[[bytes], FirstPage[Any]]] = {
 }
 
 
-class BaseRemotePin:
+class BaseRemotePin(Generic[S]):
     """One revision of the store. A restarted node rebuilds it from its history."""
 
+    _scan_class: Callable[[Any, Range, int], S]
     revision = 0
     _count = 0  # of all keys
     page: RowPage[Any] | None = None  # that came with the pin, for its first scan
@@ -93,48 +95,6 @@ class BaseRemotePin:
         fields = self._calls._direct_page(self._tree, of, part, limit, max_bytes)
         return None if fields is None else RowPage(*fields)
 
-    def hand_over_page(self) -> RowPage[Any] | None:
-        """Return the page that came with the pin, only once."""
-        page = self.page
-        self.page = None
-        return page
-
-
-class RemotePin(BaseRemotePin):
-    """A pin of a Store."""
-
-    _calls: StoreCalls
-
-    def take(self, consistency: str | None = None) -> Self:
-        """Pin the current revision."""
-        return self._calls._call(
-            "pin", self.id, convert=self._on_pinned, consistency=consistency, timeout=self._timeout
-        )
-
-    def take_with_page(self, of: RangeArguments, part: int, consistency: str | None) -> Self:
-        """The same, with the first page of a range. If that is the last too, nothing is pinned."""
-        arguments = self.id, of, part, FIRST_PAGE_ITEMS, PAGE_BYTES
-        decode = partial(self._on_first_page, part)
-        return self._calls._read_page("first_page", arguments, decode, consistency, self._timeout)
-
-    def entry(self, key: bytes) -> Read | None:
-        found: Read | None = self._calls._call(
-            "pinned_entry", self.id, self.revision, key, timeout=self._timeout
-        )
-        return found
-
-    def count(self, of: Range, call: str = "count") -> int:
-        return self._calls._call(
-            call, self.id, self.revision, of, convert=int, timeout=self._timeout
-        )
-
-    def read_page(self, of: Range, part: int, limit: int, max_bytes: int) -> RowPage[Any]:
-        if page := self._copy_page(of, part, limit, max_bytes):
-            return page
-        arguments = self.id, self.revision, of, part, limit, max_bytes
-        decode = partial(self._on_page, part)
-        return self._calls._read_page("page", arguments, decode, None, self._timeout)
-
     def scan(
         self,
         prefix: bytes = b"",
@@ -144,58 +104,11 @@ class RemotePin(BaseRemotePin):
         limit: int | None = None,
         reverse: bool = False,
         part: int = Part.PAIRS,
-    ) -> RemoteScan:
-        return RemoteScan(self, Range(prefix, start, end or b"", limit, reverse), int(part))
+    ) -> S:
+        return self._scan_class(self, Range(prefix, start, end or b"", limit, reverse), int(part))
 
 
-class AsyncRemotePin(BaseRemotePin):
-    """A pin of an Engine."""
-
-    _calls: EngineCalls
-
-    def take(self, consistency: str | None = None) -> Awaitable[Self]:
-        """Pin the current revision."""
-        return self._calls._call(
-            "pin", self.id, convert=self._on_pinned, consistency=consistency, timeout=self._timeout
-        )
-
-    def take_with_page(
-        self, of: RangeArguments, part: int, consistency: str | None
-    ) -> Awaitable[Self]:
-        """The same, with the first page of a range. If that is the last too, nothing is pinned."""
-        arguments = self.id, of, part, FIRST_PAGE_ITEMS, PAGE_BYTES
-        decode = partial(self._on_first_page, part)
-        return self._calls._read_page("first_page", arguments, decode, consistency, self._timeout)
-
-    def entry(self, key: bytes) -> Awaitable[Read | None]:
-        return self._calls._call("pinned_entry", self.id, self.revision, key, timeout=self._timeout)
-
-    def count(self, of: Range, call: str = "count") -> Awaitable[int]:
-        return self._calls._call(
-            call, self.id, self.revision, of, convert=int, timeout=self._timeout
-        )
-
-    async def read_page(self, of: Range, part: int, limit: int, max_bytes: int) -> RowPage[Any]:
-        if page := self._copy_page(of, part, limit, max_bytes):
-            return page
-        arguments = self.id, self.revision, of, part, limit, max_bytes
-        decode = partial(self._on_page, part)
-        return await self._calls._read_page("page", arguments, decode, None, self._timeout)
-
-    def scan(
-        self,
-        prefix: bytes = b"",
-        start: bytes = b"",
-        end: bytes | None = None,
-        *,
-        limit: int | None = None,
-        reverse: bool = False,
-        part: int = Part.PAIRS,
-    ) -> AsyncRemoteScan:
-        return AsyncRemoteScan(self, Range(prefix, start, end or b"", limit, reverse), int(part))
-
-
-P = TypeVar("P", bound=BaseRemotePin)
+P = TypeVar("P", bound=BaseRemotePin[Any])
 
 
 class BaseRemoteScan(Generic[P]):
@@ -207,7 +120,8 @@ class BaseRemoteScan(Generic[P]):
         self._part = part
         self.buffer: deque[Any] = deque()
         self._items = FIRST_PAGE_ITEMS
-        if (page := pin.hand_over_page()) is not None:
+        page, pin.page = pin.page, None  # only the first scan gets it
+        if page is not None:
             self._advance(of, page, self.buffer)
 
     @property
@@ -233,7 +147,7 @@ class BaseRemoteScan(Generic[P]):
                 self._pin = None
 
 
-class RemoteScan(BaseRemoteScan[RemotePin], Iterator[Any]):
+class RemoteScan(BaseRemoteScan["RemotePin"], Iterator[Any]):
     """A scan of a Store."""
 
     def take(self, limit: int, max_bytes: int) -> list[Any]:
@@ -269,7 +183,7 @@ class RemoteScan(BaseRemoteScan[RemotePin], Iterator[Any]):
             self._advance(rest, pin.read_page(rest, self._part, limit, max_bytes), into)
 
 
-class AsyncRemoteScan(BaseRemoteScan[AsyncRemotePin]):
+class AsyncRemoteScan(BaseRemoteScan["AsyncRemotePin"]):
     """A scan of an Engine. A task that is cancelled while it waits leaves the page unread."""
 
     async def take(self, limit: int, max_bytes: int) -> list[Any]:
@@ -288,6 +202,79 @@ class AsyncRemoteScan(BaseRemoteScan[AsyncRemotePin]):
     def count_without_locks(self) -> Awaitable[int]:
         assert self._pin is not None
         return self._pin.count(self.range, "count_without_locks")
+
+
+class RemotePin(BaseRemotePin[RemoteScan]):
+    """A pin of a Store."""
+
+    _calls: StoreCalls
+    _scan_class = RemoteScan
+
+    def take(self, consistency: str | None = None) -> Self:
+        """Pin the current revision."""
+        return self._calls._call(
+            "pin", self.id, convert=self._on_pinned, consistency=consistency, timeout=self._timeout
+        )
+
+    def take_with_page(self, of: RangeArguments, part: int, consistency: str | None) -> Self:
+        """The same, with the first page of a range. If that is the last too, nothing is pinned."""
+        arguments = self.id, of, part, FIRST_PAGE_ITEMS, PAGE_BYTES
+        decode = partial(self._on_first_page, part)
+        return self._calls._read_page("first_page", arguments, decode, consistency, self._timeout)
+
+    def entry(self, key: bytes) -> Read | None:
+        found: Read | None = self._calls._call(
+            "pinned_entry", self.id, self.revision, key, timeout=self._timeout
+        )
+        return found
+
+    def count(self, of: Range, call: str = "count") -> int:
+        return self._calls._call(
+            call, self.id, self.revision, of, convert=int, timeout=self._timeout
+        )
+
+    def read_page(self, of: Range, part: int, limit: int, max_bytes: int) -> RowPage[Any]:
+        if page := self._copy_page(of, part, limit, max_bytes):
+            return page
+        arguments = self.id, self.revision, of, part, limit, max_bytes
+        decode = partial(self._on_page, part)
+        return self._calls._read_page("page", arguments, decode, None, self._timeout)
+
+
+class AsyncRemotePin(BaseRemotePin[AsyncRemoteScan]):
+    """A pin of an Engine."""
+
+    _calls: EngineCalls
+    _scan_class = AsyncRemoteScan
+
+    def take(self, consistency: str | None = None) -> Awaitable[Self]:
+        """Pin the current revision."""
+        return self._calls._call(
+            "pin", self.id, convert=self._on_pinned, consistency=consistency, timeout=self._timeout
+        )
+
+    def take_with_page(
+        self, of: RangeArguments, part: int, consistency: str | None
+    ) -> Awaitable[Self]:
+        """The same, with the first page of a range. If that is the last too, nothing is pinned."""
+        arguments = self.id, of, part, FIRST_PAGE_ITEMS, PAGE_BYTES
+        decode = partial(self._on_first_page, part)
+        return self._calls._read_page("first_page", arguments, decode, consistency, self._timeout)
+
+    def entry(self, key: bytes) -> Awaitable[Read | None]:
+        return self._calls._call("pinned_entry", self.id, self.revision, key, timeout=self._timeout)
+
+    def count(self, of: Range, call: str = "count") -> Awaitable[int]:
+        return self._calls._call(
+            call, self.id, self.revision, of, convert=int, timeout=self._timeout
+        )
+
+    async def read_page(self, of: Range, part: int, limit: int, max_bytes: int) -> RowPage[Any]:
+        if page := self._copy_page(of, part, limit, max_bytes):
+            return page
+        arguments = self.id, self.revision, of, part, limit, max_bytes
+        decode = partial(self._on_page, part)
+        return await self._calls._read_page("page", arguments, decode, None, self._timeout)
 
 
 class WholeRange:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import starmap
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from dengine._api.transact import Bounds, KeyValue
 from dengine._core.store.scan import Part
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from dengine._core.shared.calls import SharedCalls
 
 Found = tuple[bytes | None, int, int]  # a value, its mod_revision, and the store's revision
-P = TypeVar("P", bound=BaseRemotePin)
+P = TypeVar("P", bound=BaseRemotePin[Any])
 
 
 class LazyReader(Generic[P]):
