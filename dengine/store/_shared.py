@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Collection
 from typing import Any
 
 from dengine import _later as later
@@ -53,6 +54,9 @@ class SharedStore(SharedBackend, BaseStore):
     def revision(self) -> int:
         """The revision of the latest write."""
         return self._call("state", convert=later.messages.StoreState._make).revision
+
+    def _renew(self, ids: Collection[int], timeout: float) -> list[int]:
+        return self._call("renew", list(ids), convert=list, timeout=timeout)
 
     def _iterate(
         self,

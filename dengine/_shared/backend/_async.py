@@ -3,7 +3,7 @@
 # ruff: noqa: ASYNC109 - `timeout` is passed on to the node
 from __future__ import annotations
 
-from collections.abc import Awaitable, Collection
+from collections.abc import Awaitable
 from typing import TYPE_CHECKING
 
 from dengine import _later as later
@@ -64,9 +64,6 @@ class AsyncSharedBackend(SharedHandle, EngineCalls, AsyncCoreBackend):
             return self._reader(timeout)
         reader = later.readers_async.AsyncSharedReader(self, timeout, self._attachment.has_history)
         return self._finished((reader, True))
-
-    def _renew(self, ids: Collection[int], timeout: float) -> Awaitable[list[int]]:
-        return self._call("renew", list(ids), convert=list, timeout=timeout)
 
     def _keys_of(self, id: int, timeout: float | None) -> Awaitable[list[bytes]]:
         return self._call(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from dengine import _later as later
@@ -63,9 +62,6 @@ class SharedBackend(SharedHandle, StoreCalls, CoreBackend):
             return self._reader(timeout)
         reader = later.readers.SharedReader(self, timeout, self._attachment.has_history)
         return self._finished((reader, True))
-
-    def _renew(self, ids: Collection[int], timeout: float) -> list[int]:
-        return self._call("renew", list(ids), convert=list, timeout=timeout)
 
     def _keys_of(self, id: int, timeout: float | None) -> list[bytes]:
         return self._call(
