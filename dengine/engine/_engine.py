@@ -301,6 +301,12 @@ class Engine(EngineBase, BaseEngine):
     def _node(self) -> Node | None:
         return self._engine_thread.node
 
+    def _open_node(self) -> Node:
+        """Return the node, or raise the error of an engine that is not running."""
+        if self._node is None or not self.is_open:
+            raise self._closed_error()
+        return self._node
+
     def _closed_error(self) -> Exception:
         """Return the error that calls raise while the engine is not running."""
         if self._engine_thread.forked:
@@ -392,9 +398,7 @@ class Engine(EngineBase, BaseEngine):
         Args:
             to: The id of a voter. The default is the most up-to-date one.
         """
-        if self._node is None:
-            raise self._closed_error()
-        return await self._in_node(self._node.transfer(to or 0))
+        return await self._in_node(self._open_node().transfer(to or 0))
 
     async def _in_node(self, work: Coroutine[None, None, T]) -> T:
         """Run a coroutine in the node's event loop and return its result."""
@@ -450,9 +454,7 @@ class Engine(EngineBase, BaseEngine):
             address: The HOST:PORT of a new member.
             promote: Make a new member a voter once it has caught up.
         """
-        if self._node is None:
-            raise self._closed_error()
-        await self._in_node(self._node.change_members(what, node, address, promote=promote))
+        await self._in_node(self._open_node().change_members(what, node, address, promote=promote))
 
     async def leadership(self) -> AsyncIterator[Leadership]:
         """Yield the current Raft leadership and then every change, until the engine is closed.
@@ -462,9 +464,7 @@ class Engine(EngineBase, BaseEngine):
         listener = _Listener()
         self._listeners.append(listener)  # before the check below, so that a close cannot be missed
         try:
-            if self._node is None or not self.is_open:
-                raise self._closed_error()
-            yield self._leadership(self._node)
+            yield self._leadership(self._open_node())
             while (change := await listener.next()) is not None:
                 yield change
         finally:
@@ -484,9 +484,7 @@ class Engine(EngineBase, BaseEngine):
 
     def status(self) -> dict[str, Any]:
         """Return this node's role, term, commit index, applied index and counters."""
-        if self._node is None or not self.is_open:
-            raise self._closed_error()
-        return dict(status.report(self._node.driver))
+        return dict(status.report(self._open_node().driver))
 
 
 Engine.register(SharedEngine)
