@@ -118,7 +118,7 @@ def test_call_that_fails_after_its_first_batch_says_so(store, call):
             return store.txn(*arguments)
 
     def entries():
-        return sum(b"/k/" in key for key in store)
+        return store.count("p//k/")
 
     payloads = {str(n): bytes(4000) for n in range(200)}
     if call == "clear":
