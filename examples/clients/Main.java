@@ -22,7 +22,8 @@ public class Main {
         }
         String start = null;
         do {
-            var page = db.getRange("user/", start, null, 2L, null, null, null, null, "linearizable");
+            var page = db.getRange(
+                "user/", start, null, 2L, null, null, null, null, null, "linearizable");
             var values = page.getItems().stream().map(Item::getValue).toList();
             System.out.println("page: " + String.join(" ", values));
             start = page.getNext(); // with binary keys, also check getNextBase64
