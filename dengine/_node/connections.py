@@ -23,9 +23,7 @@ from dengine._node.sole_member import QueryOnlyPeer, SoleMember
 from dengine._node.transport import HANDSHAKE_S, dial, listen
 from dengine._security.tls import hosts_in, is_for, is_of_node
 from dengine.config._schema import split_address
-from dengine.errors import (
-    ConfigError,
-)
+from dengine.errors import ConfigError
 
 if TYPE_CHECKING:
     import socket
@@ -273,8 +271,9 @@ class Connections:
         try:
             async with asyncio.timeout(CONNECT_S) as timeout:
                 await dial(self.identity, host, port, begin)
-        except BaseException:  # also when cancelled: the peer will hear of no lost connection
-            self._pending.discard(peer)
+        except BaseException:  # also when cancelled
+            if peer.transport is None:  # so the loop will not report the loss
+                peer.connection_lost(None)
             raise
 
     def _on_up(self, peer: Peer, slot: int) -> None:

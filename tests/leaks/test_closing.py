@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import uvloop
 
 from dengine import Engine, errors
 from dengine._security.ca import CertSpec, write_certificates
@@ -72,6 +73,26 @@ async def close_during_handshake(root: Path) -> None:
         connection.close()
 
 
+async def cancel_each_turn_of_a_dial(root: Path) -> None:
+    """uvloop leaves a cycle if a TLS connection is cancelled in the turn that begins it."""
+    write_certificates(root / "certs", [CertSpec(f"n{i}", ("127.0.0.1",)) for i in (1, 2, 3)], 30)
+    cluster = Cluster(root)
+    cluster.encrypt(root / "certs")
+    first, second, _ = cluster.nodes.values()
+
+    async def main() -> None:
+        async with Engine.open(first.config, loop="current") as engine:
+            for turns in range(20):
+                dial = asyncio.create_task(engine._node.connections._dial(2, bulk=False))
+                for _ in range(turns):
+                    await asyncio.sleep(0)
+                dial.cancel()
+                await asyncio.wait([dial])
+
+    with socket.create_server(("127.0.0.1", second.raft)):
+        await asyncio.to_thread(uvloop.run, main())
+
+
 async def cancel_start(root: Path) -> None:
     for turns in range(10):
         await calls.cancelled(lambda *_: one_engine(root))(None, turns)
@@ -92,6 +113,7 @@ LIVES = {
     "cancelled": cancel_start,
     "forgotten": forget_and_reopen,
     "dialling": close_during_handshake,
+    "cancelled dial": cancel_each_turn_of_a_dial,
     "TLS and tokens": three_secure_engines,
 }
 

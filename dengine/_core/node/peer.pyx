@@ -99,8 +99,14 @@ cdef class Peer(Link):
 
     def connection_lost(self, error):
         self.closed = True
-        self.notify_down()
-        self.on_lost(self)
+        if self.driver is not None:
+            self.notify_down()
+            self.on_lost(self)
+        if self.transport is None and not self.was_up:
+            # uvloop can leave the protocol of a cancelled TLS handshake in a cycle, which must not
+            # keep the node's data.
+            self.driver = self.core = None
+            self.on_event = self.on_up = self.on_lost = self.authenticate = None
         self.transport = None
 
     # ------------------------------------------------------------------------------------- bytes
@@ -342,10 +348,10 @@ cdef class Peer(Link):
 
     def keep_alive(self, uint64_t ping_us, uint64_t silent_us):
         """Close if nothing was received for `silent_us`; ping if nothing was sent for `ping_us`."""
-        cdef uint64_t now = self.core.io.now_us(self.core.io.ctx)
         cdef Outbox box
         if self.closed:
             return
+        cdef uint64_t now = self.core.io.now_us(self.core.io.ctx)
         if now > self.received_us + silent_us:
             self.on_event(self, f"nothing received for {silent_us // 1000} ms")
             self.close()
