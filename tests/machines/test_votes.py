@@ -83,7 +83,9 @@ def test_query_that_changes_the_state_is_healed(tmp_path, spent, accounts):
             [balance] = {await each.balance("ann") for each in ledgers}
             assert balance == 10 or losers == 2
             assert [await each.pay_in("ann", 0) for each in ledgers] == [balance] * 3
-            assert sum(each.runner.resets for each in runners) == 3 + losers
+            copies = sum(each.runner.resets for each in runners) - 3
+            # If all differ, a comparison during the copies is a new tie, which the winner may lose.
+            assert copies == 1 if losers == 1 else copies in (2, 3)
 
     async def idle():
         pass
