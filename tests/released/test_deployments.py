@@ -3,6 +3,8 @@
 import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
@@ -69,17 +71,28 @@ def test_mixed_cluster_reports_only_a_real_divergence(tmp_path, is_deterministic
     def alarms():
         return ["the state machines of" in node.log.read_text() for node in cluster.nodes.values()]
 
+    def none_is_saving():
+        threads = (Path(f"/proc/{node.process.pid}/task") for node in cluster.nodes.values())
+        with suppress(FileNotFoundError, ProcessLookupError):  # a thread has just ended
+            return not any(path.read_text() for each in threads for path in each.glob("*/children"))
+
+    def check_seats():
+        for node in cluster.nodes.values():
+            with Client(f"127.0.0.1:{node.http}", timeout=20) as one:
+                assert one.machine("seats").all() == {"A1": ANN}
+
     with cluster, Client(f"127.0.0.1:{cluster.nodes[2].http}", timeout=20) as client:
         seats = client.machine("seats")
         seats.book("A1", ANN)
         assert request(cluster.nodes[2].health, "POST", "/admin/snapshot").status == 200
         before = comparisons()
-        for _ in range(19):
+        for _ in range(18):
             seats.pad("x" * 900_000)
+        check_seats()
+        eventually("no node is saving, or it would skip the comparison", none_is_saving, 20)
+        seats.pad("x" * 900_000)
         eventually("all have compared their states", lambda: comparisons() >= before + 3, 20)
-        for node in cluster.nodes.values():
-            with Client(f"127.0.0.1:{node.http}", timeout=20) as one:
-                assert one.machine("seats").all() == {"A1": ANN}
+        check_seats()
         if not is_deterministic:
             eventually("all report it", lambda: all(alarms()), 20)
     assert alarms() == [not is_deterministic] * 3
