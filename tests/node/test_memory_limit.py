@@ -1,5 +1,6 @@
 """Nodes of a cluster at their memory limit. A limit of 1 MiB makes a node full from its start."""
 
+import re
 import tomllib
 from pathlib import Path
 
@@ -70,9 +71,7 @@ def test_history_cannot_fill_the_memory(tmp_path: Path) -> None:
 
 
 def test_memory_that_is_full_of_gaps_is_not_reported_as_a_full_disk(tmp_path: Path) -> None:
-    limit = 200 << 20
-    settings = {"limits.memory_bytes": limit, "cluster.count_downtime": False}
-    with Cluster(tmp_path, 1, settings=settings) as cluster:
+    with Cluster(tmp_path, 1, settings={"limits.memory_bytes": 200 << 20}) as cluster:
         with dengine.Client(f"127.0.0.1:{cluster.nodes[1].http}") as db:
             db.update((str(n), bytes(3000)) for n in range(25_000))
             for digit in range(1, 10):
@@ -80,7 +79,10 @@ def test_memory_that_is_full_of_gaps_is_not_reported_as_a_full_disk(tmp_path: Pa
         puts = (cluster.put(1, f"large/{n}", "x" * 200_000) for n in range(1000))
         refused = next(put for put in puts if put.status != 200)
         assert (refused.status, b"no memory left" in refused.body) == (503, True)
-        assert cluster.metrics(1)["memory_bytes"] > 0.75 * limit
+    # A full node frees what it can, so its metric may already be lower.
+    full = re.search(r"memory is full \((\d+) of 200 MiB", cluster.nodes[1].log.read_text())
+    assert full
+    assert int(full[1]) > 150
 
 
 def with_leader(cluster: Cluster, to: int) -> None:
