@@ -59,9 +59,10 @@ def ports_of(cluster: Cluster) -> list[int]:
     return [node.http, *free_ports(2), node.health, *free_ports(2)]
 
 
-def has_sent_all(cluster: Cluster) -> bool:
-    """Return whether the node has completed a response to GET /kv."""
-    return b'route="other",status="200"' in request(cluster.nodes[1].health, "GET", "/metrics").body
+def completed(cluster: Cluster) -> list[bytes]:
+    """Return the node's counters of the complete responses that include those to GET /kv."""
+    lines = request(cluster.nodes[1].health, "GET", "/metrics").body.splitlines()
+    return [line for line in lines if b'route="other",status="200"' in line]
 
 
 def resident_kb(pid: int) -> int:
@@ -89,15 +90,16 @@ def test_slow_reader_applies_back_pressure_and_gets_everything(name: str, tmp_pa
         node = cluster.nodes[1].process
         assert node is not None
         before = [resident_kb(process.pid), resident_kb(node.pid)]
+        earlier = completed(cluster)
         with range_response(front) as response:
             assert json.loads(response.readline())["key"] == "00000"
             broken = poll()
             broken.register(response, POLLRDHUP)
             assert not broken.poll(3000)
-            assert not has_sent_all(cluster), "the proxy buffered the response"
+            assert completed(cluster) == earlier, "the proxy buffered the response"
             after = [resident_kb(process.pid), resident_kb(node.pid)]
             rest = response.read().splitlines()
-        eventually("the node completes the response", lambda: has_sent_all(cluster), 5.0)
+        eventually("the node completes the response", lambda: completed(cluster) != earlier, 5.0)
     assert max(now - then for then, now in zip(before, after, strict=True)) < MAX_GROWTH_KB
     assert len(rest) == KEYS
     assert json.loads(rest[-1]) == {"revision": KEYS, "next": None}
