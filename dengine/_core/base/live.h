@@ -20,8 +20,9 @@ static inline live_site *live_sites(void) { return 0; }
 #include <string.h>
 
 /* The list of sites, shared by all modules. Python loads each extension with private symbols, but
-   the loader keeps one copy per process of a GNU "unique object". */
-__asm__(".pushsection .bss\n"
+   the loader keeps one copy per process of a GNU "unique object". Within a library, the linker
+   keeps one copy of its COMDAT group. */
+__asm__(".pushsection .bss.dengine_live_list, \"awG\", @nobits, dengine_live_list, comdat\n"
         ".balign 8\n"
         ".type dengine_live_list, @gnu_unique_object\n"
         ".size dengine_live_list, 8\n"
