@@ -113,10 +113,14 @@ def with_directory(command: Callable[..., None], access: Access) -> Callable[...
         ) as store:
             if store._attachment.read_only and access is not Access.GET:
                 raise store._attachment.read_only_error()
+            token = os.path.join(directory, ADMIN_TOKEN_FILE)
+            source = click.get_current_context().get_parameter_source("token_file")
+            if not os.path.exists(token) and source is not ParameterSource.COMMANDLINE:
+                for name in TOKEN, TOKEN_FILE:  # it needs none, so the shell's is for a cluster
+                    os.environ.pop(name, None)
             has_token = os.environ.get(TOKEN) or os.environ.get(TOKEN_FILE)
             if access is Access.IMPORT or (access is Access.PUT and not has_token):
                 return command(endpoint=store, **arguments)
-            token = os.path.join(directory, ADMIN_TOKEN_FILE)
             if os.path.exists(token) and not has_token:
                 os.environ[TOKEN_FILE] = token
             start_thread(threading.Thread(target=keep_running, args=(store,), daemon=True))

@@ -101,6 +101,15 @@ def test_put_uses_a_given_token(directory, tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("directory", ["closed", "shared"], indirect=True)
+def test_a_store_without_tokens_ignores_that_of_the_shell(directory, tmp_path):
+    (tmp_path / "token").write_text(token := new_token("ops"))
+    for env in {"DENGINE_ACCESS_TOKEN": token}, {"DENGINE_TOKEN_FILE": str(tmp_path / "token")}:
+        dengine("put", "a", "new", "--dir", directory, env=env, status=0)
+        assert dengine("get", "a", "--dir", directory, env=env, status=0).stdout.strip() == "new"
+
+
+@pytest.mark.long
 def test_options_of_put(closed):
     put = "put", "a", "new", "--dir", closed
     with library.connect(closed) as store, store.lease() as lease:
