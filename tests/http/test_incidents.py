@@ -5,6 +5,7 @@ import logging
 import socket
 from base64 import b64encode
 from contextlib import closing
+from contextlib import closing
 
 import pytest
 
@@ -12,7 +13,7 @@ from dengine import Client
 from dengine._server.gate import incidents
 from dengine._server.gate.incidents import Origin
 from dengine._system.rate_limiter import LogRateLimiter
-from tests.support.cluster import Cluster, eventually, free_ports, request
+from tests.support.cluster import Cluster, connection_to, eventually, free_ports, request
 
 WAIT_S = 20
 SECRET = "s3cret" * 50
@@ -93,6 +94,16 @@ def test_clear(node):
         fill(db, "all/", incidents.MANY_DELETES)
         db.clear()
     assert node.line_of("clearer").startswith("deleted 100 keys such as 'all/…': POST '/txn'")
+
+
+def test_refusal_does_not_name_the_previous_token_of_its_connection(node):
+    with closing(connection_to(node.node.http, WAIT_S)) as connection:
+        for name, size in ("first", 1), ("second", 3_000_000):
+            headers = {"Authorization": f"Bearer {node.token(name)}", "Content-Length": str(size)}
+            connection.request("PUT", "/kv/a", b"1", headers)
+            connection.getresponse().read()
+    eventually("it is logged", lambda: "body_too_large" in node.node.log.read_text(), WAIT_S)
+    assert "by the token 'first'" not in node.node.log.read_text()
 
 
 def test_large_value(node):

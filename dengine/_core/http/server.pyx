@@ -634,7 +634,7 @@ cdef class Connection(RequestSink):
         server.put_error(self.reader.request.shape, problem, self.reader.detail)
         server.counts[self.reader.request.kind][problem] += 1
         note_problem(self, problem, self.reader.request.kind, self.reader.key,
-                     self.reader.auth.caller if self.reader.auth.is_checked else None)
+                     self.reader.auth.current_caller() if self.reader.auth.is_checked else None)
         if unlikely(self.reader.head is not None):
             self.record_trace(self.reader.head, title(problem), 0)
         if self.first is not None:
