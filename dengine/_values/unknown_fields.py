@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from decimal import Decimal
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -20,6 +20,7 @@ from dengine._values.records import SCALARS, SEQUENCES, is_model, is_record, unk
 
 # A decoded value, or a part of it, and its plain form, which these functions change.
 Pair = tuple[Any, Any]
+Undeclared = TypeVar("Undeclared")  # the hint of a value whose annotation is not known
 PLAIN: dict[str, tuple[Encode, Decode]] = {
     "json": (  # a number keeps all its digits
         msgspec.json.Encoder(decimal_format="number").encode,
@@ -49,7 +50,8 @@ class Merger:
         """Return, as Class.field, what is lost when `stored` is decoded."""
         if self.is_complete(stored, value := self.decode(stored)):
             return set()
-        self.drop_consumed(pair := (value, self.decode_plain(stored)))
+        drop_pruned(pair := (value, self.decode_plain(stored)))
+        self.drop_consumed(pair)
         return {f"{type(holder).__name__}.{key}" for (holder, _), key in unknown_in(pair)}
 
     def merge(self, stored: bytes, data: bytes) -> bytes:
@@ -60,6 +62,7 @@ class Merger:
         if value is None or self.is_complete(stored, value):
             return data
         old = value, self.decode_plain(stored)
+        drop_pruned(old)
         self.drop_consumed(old)
         if not has_unknown(old):
             return data
@@ -124,7 +127,8 @@ class Merger:
                 raise ValueError(
                     f"the stored items of `{path}` have the field {key!r:.50}, which "
                     f"`{type(holder).__name__}` lacks, and they have changed too much to tell "
-                    "where it belongs; add it to the class, or replace the value with `put`"
+                    "where it belongs; add it to the class, or replace the value with a `put` "
+                    "outside a transaction"
                 )
 
     def by_content(self, items: dict[object, Pair]) -> dict[object, Pair]:
@@ -137,6 +141,22 @@ class Merger:
             for data, alike in equal.items()
             for position, item in enumerate(alike)
         }
+
+
+def drop_pruned(pair: Pair, hint: object = Undeclared) -> None:
+    """Remove the entries that a validator has taken out of a dict. Only a TypedDict has fields."""
+    value, plain = pair
+    if isinstance(value, dict) and (lacking := unknown_keys(*pair)) and not may_be_typed_dict(hint):
+        for key in lacking:
+            del plain[key]
+    hints = records.field_types(type(value))
+    for name, part in parts_of(pair).items():
+        drop_pruned(part, hints.get(str(name), Undeclared) if is_record(value) else hint)
+
+
+def may_be_typed_dict(hint: object) -> bool:
+    kinds = records.types_in(hint, in_records=False)
+    return any(isinstance(each, TypeVar) or hasattr(each, "__required_keys__") for each in kinds)
 
 
 def has_unknown(pair: Pair) -> bool:

@@ -113,6 +113,26 @@ def test_a_field_that_a_validator_or_an_alias_has_consumed_is_dropped(store, cod
     assert plain["k"] == {"full_name": "Ada L.", "age": 36, "id": str(user.id), "is_blocked": True}
 
 
+def test_entries_that_a_validator_removes_from_a_dict_stay_removed(store, codec):
+    class Counts(TypedDict):
+        n: int
+
+    class User(pydantic.BaseModel):
+        roles: dict[str, bool]
+
+        @pydantic.field_validator("roles")
+        @classmethod
+        def known(cls, roles):
+            return {name: each for name, each in roles.items() if name != "beta"}
+
+    team = make_dataclass("Team", [("users", list[User]), ("counts", Counts)])
+    plain = store.typed("u/", codec=codec)
+    user, counts = {"roles": {"read": True}, "age": 36}, {"n": 1, "rate": 0.1}
+    plain["k"] = {"users": [user | {"roles": {"beta": True, "read": True}}], "counts": counts}
+    store.typed("u/", team, codec=codec).modify("k", lambda team: team)
+    assert plain["k"] == {"users": [user], "counts": counts}
+
+
 def test_a_renamed_field_keeps_both_values(store, codec):
     old = make_dataclass("User", [("name", str, ""), ("logins", int, 0)])
     new = make_dataclass("User", [("title", str, ""), ("id", UUID, field(default_factory=uuid4))])
