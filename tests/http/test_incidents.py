@@ -5,7 +5,6 @@ import logging
 import socket
 from base64 import b64encode
 from contextlib import closing
-from contextlib import closing
 
 import pytest
 
