@@ -1,6 +1,8 @@
 """User-defined replicated state machines.
 
-base            `Machine`, `command` and `query`, and the encoding of arguments
+base            `Machine`, `command` and `query`
+method          the encoding of one method's arguments and results
+shapes          which arguments and fields a command can decode
 serialization   the default `save` and `load`
 command_results results, errors, and the result cache for retries
 sources         hashes of the machines' source code

@@ -63,11 +63,11 @@ class EventFields(NamedTuple, Generic[T]):
 class TypedEvent(EventFields[T]):
     """The changes to a typed view at one revision: new values by key, and the deleted keys.
 
-    It is a named tuple of `revision`, `values` and `deleted`.
+    It is a named tuple of `revision`, `values` and `deleted`. In a mirror or with `previous=True`,
+    its attribute `previous` has the old values of the changed keys that had one.
     """
 
     previous: Mapping[str, T] = MappingProxyType({})
-    """The old values of the changed keys that had one, in a mirror or with `previous=True`."""
 
 
 @public
