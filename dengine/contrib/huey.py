@@ -36,7 +36,7 @@ from huey import __version__ as huey_version
 from huey.api import Huey, Task
 from huey.constants import EmptyData
 from huey.exceptions import ConfigurationError
-from huey.storage import BaseStorage
+from huey.storage import BaseStorage, MemoryStorage
 
 from dengine._api.leases.threads import Lease
 from dengine._api.many import Progress
@@ -63,6 +63,7 @@ if not hasattr(BaseStorage, "reserve"):
     raise ImportError("dengine needs huey 3.5.5 or later, as older consumers lose tasks in a crash")
 
 log = logging.getLogger("dengine.contrib")
+EXPECTS_RETRIES = len(MemoryStorage("").reserve()) > 2  # a third result, as of huey 3.6.3
 FULL = NoSpaceError, NoMemoryError
 DEADLINE = struct.Struct(">d")
 FOREVER = DEADLINE.pack(inf)
@@ -168,8 +169,12 @@ class DengineStorage(Backend, BaseStorage):
                 return data, key
         return None, None
 
-    def reserve(self) -> tuple[bytes | None, bytes | None]:
+    def reserve(self) -> tuple[bytes | None, ...]:
         """Claim the next task, waiting up to `read_timeout` for one."""
+        data, receipt = self._reserve()
+        return (data, receipt, None) if EXPECTS_RETRIES else (data, receipt)
+
+    def _reserve(self) -> tuple[bytes | None, bytes | None]:
         if time.monotonic() >= self._recover_at:
             self._recover_at = time.monotonic() + RECOVERY_INTERVAL_S
             with suppress(*FULL):

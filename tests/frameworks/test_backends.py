@@ -220,7 +220,7 @@ def test_competing_workers_get_each_task_once(url):
 
     def work(storage):
         done = []
-        while all(claim := storage.reserve()):
+        while all(claim := storage.reserve()[:2]):
             done.append(claim[0])
             storage.ack(claim[1])
         return done

@@ -143,14 +143,14 @@ def accepts(write, *arguments):
         return True
 crashed, worker, done = consumer(), consumer(), []
 def work(storage):
-    while all(claim := storage.reserve()):
+    while all(claim := storage.reserve()[:2]):
         done.append(int(claim[0][:4]))
         storage.ack(claim[1])
 queued = 0
 for _ in range(100):  # a snapshot may free some space again, just before the claim
     queued = next(i for i in range(queued, 1000)
                   if not accepts(worker.enqueue, b"%4d" % i + os.urandom(100_000)))
-    task, receipt = crashed.reserve()
+    task, receipt = crashed.reserve()[:2]
     if b"/queue/" in receipt:
         break
     done.append(int(task[:4]))

@@ -41,7 +41,7 @@ def test_the_task_of_a_dead_consumer_runs_again(url):
     storage.enqueue(b"task")
     run_and_die(callers.die_with_a_task, url)
     data, receipt = eventually(
-        "the task is back", lambda: all(claim := storage.reserve()) and claim, 60
+        "the task is back", lambda: all(claim := storage.reserve()[:2]) and claim, 60
     )
     assert data == b"task"
     storage.ack(receipt)
