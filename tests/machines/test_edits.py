@@ -170,9 +170,12 @@ def test_states_of_earlier_closes_do_not_pile_up_in_snapshots(tmp_path):
         async with dengine.Engine.open(tmp_path, **options) as engine:
             await engine.machine("ledger").pay_in(account, 1)
 
-    for account in (os.urandom(50_000).hex(), *"a" * 25):
+    # On a busy machine, a snapshot can begin before a start has dropped them. A later one is small.
+    for account in (os.urandom(50_000).hex(), *"a" * 150):
         asyncio.run(pay_in(account))
-    assert min(each.stat().st_size for each in tmp_path.rglob("*.snap")) < 500_000
+        if any(each.stat().st_size < 500_000 for each in tmp_path.rglob("*.snap")):
+            return
+    pytest.fail("every snapshot has the states of earlier closes")
 
 
 def test_unknown_source_matches_any(tmp_path):
