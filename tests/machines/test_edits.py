@@ -164,18 +164,16 @@ def test_closing_logs_no_state_that_the_log_has_already(use, tmp_path):
     assert pieces() == 2  # the initial state, and that after the command
 
 
+@pytest.mark.timing  # on a busy machine, a snapshot can begin before a start has dropped them
 def test_states_of_earlier_closes_do_not_pile_up_in_snapshots(tmp_path):
     async def pay_in(account):
         options = {"machines": {"ledger": Ledger()}, "overrides": {"raft.snapshot.bytes": 1 << 20}}
         async with dengine.Engine.open(tmp_path, **options) as engine:
             await engine.machine("ledger").pay_in(account, 1)
 
-    # On a busy machine, a snapshot can begin before a start has dropped them. A later one is small.
-    for account in (os.urandom(50_000).hex(), *"a" * 150):
+    for account in (os.urandom(50_000).hex(), *"a" * 25):
         asyncio.run(pay_in(account))
-        if any(each.stat().st_size < 500_000 for each in tmp_path.rglob("*.snap")):
-            return
-    pytest.fail("every snapshot has the states of earlier closes")
+    assert min(each.stat().st_size for each in tmp_path.rglob("*.snap")) < 500_000
 
 
 def test_unknown_source_matches_any(tmp_path):

@@ -4,7 +4,7 @@ import pytest
 
 import dengine
 from dengine._machines.divergence import DivergenceDetector
-from dengine._machines.runner import Runner
+from dengine._machines.runner import COMPARE_BYTES, Runner
 from dengine.errors import UnavailableError
 from tests.machines.ledger import Ledger
 from tests.support.engines import run, three, until
@@ -77,15 +77,16 @@ def test_query_that_changes_the_state_is_healed(tmp_path, spent, accounts):
                 if runner.runner.outvoted:
                     with pytest.raises(UnavailableError):
                         await ledger.balance("ann", consistency="eventual")
+            if losers == 2:  # a comparison during the copies would be a new tie
+                for runner in runners:
+                    runner.runner.context.every_bytes = COMPARE_BYTES
             for runner in runners:
                 runner.agreement.send_state, runner.agreement.transfer = runner.send_state, None
                 runner.schedule_step()
             [balance] = {await each.balance("ann") for each in ledgers}
             assert balance == 10 or losers == 2
             assert [await each.pay_in("ann", 0) for each in ledgers] == [balance] * 3
-            copies = sum(each.runner.resets for each in runners) - 3
-            # If all differ, a comparison during the copies is a new tie, which the winner may lose.
-            assert copies == 1 if losers == 1 else copies in (2, 3)
+            assert sum(each.runner.resets for each in runners) == 3 + losers
 
     async def idle():
         pass
