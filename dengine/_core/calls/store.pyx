@@ -417,9 +417,14 @@ cdef class LocalStore(WriteCalls):
 
 cdef inline int find(LocalStore store, object key, const Item **item) except -1:
     """Set `item` to the key's item (borrowed until the next change), or to NULL."""
-    cdef bytes k = text(key)
+    if type(key) is bytes:                      # needs no new reference
+        return find_bytes(store, <bytes>key, item)
+    return find_bytes(store, text(key), item)
+
+
+cdef inline int find_bytes(LocalStore store, bytes key, const Item **item) except -1:
     check_usable(store)
-    item[0] = store.core.kv.get(PyBytes_AS_STRING(k), <uint32_t>PyBytes_GET_SIZE(k))
+    item[0] = store.core.kv.get(PyBytes_AS_STRING(key), <uint32_t>PyBytes_GET_SIZE(key))
     return 0
 
 
