@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from dengine.store._shared import SharedStore
     from dengine.store._unshared import Store
 
+IGNORED = "dengine.ignored"  # in click's `meta`: the variables that --dir has unset
+
 
 class Access(Enum):
     """What a command can use instead of the directory's socket."""
@@ -114,10 +116,11 @@ def with_directory(command: Callable[..., None], access: Access) -> Callable[...
             if store._attachment.read_only and access is not Access.GET:
                 raise store._attachment.read_only_error()
             token = os.path.join(directory, ADMIN_TOKEN_FILE)
-            source = click.get_current_context().get_parameter_source("token_file")
-            if not os.path.exists(token) and source is not ParameterSource.COMMANDLINE:
-                for name in TOKEN, TOKEN_FILE:  # it needs none, so the shell's is for a cluster
-                    os.environ.pop(name, None)
+            ctx = click.get_current_context()
+            is_given = ctx.get_parameter_source("token_file") is ParameterSource.COMMANDLINE
+            if not (is_given or os.path.exists(token)):  # then the shell's token is a cluster's
+                names = os.environ.keys() & {TOKEN, TOKEN_FILE}
+                ctx.meta[IGNORED] = {name: os.environ.pop(name) for name in names}
             has_token = os.environ.get(TOKEN) or os.environ.get(TOKEN_FILE)
             if access is Access.IMPORT or (access is Access.PUT and not has_token):
                 return command(endpoint=store, **arguments)

@@ -25,6 +25,7 @@ from dengine._model.arguments import MAX_TTL_S, MIN_TTL_S
 from dengine._system.backend import PORTABLE, needs_linux
 from dengine.cli import watchdog
 from dengine.cli.arguments import Seconds, bytes_of, seconds_option
+from dengine.cli.attach import IGNORED
 from dengine.cli.kv import client_options
 from dengine.cli.output import print_error
 from dengine.client import Client
@@ -86,6 +87,7 @@ def run(name: str, ttl: float, endpoint: str, timeout: float, command: tuple[str
     # Exit through an exception, so that our place in the election queue is released.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     with Client(endpoint, timeout) as client:
+        os.environ.update(click.get_current_context().meta.get(IGNORED, {}))  # for the command
         candidate = None
         while True:
             status = None

@@ -110,6 +110,16 @@ def test_a_store_without_tokens_ignores_that_of_the_shell(directory, tmp_path):
 
 
 @pytest.mark.long
+def test_run_passes_the_token_of_the_shell_to_its_command(closed):
+    command = "run", "--lead", "job", "--dir", closed, "--", "printenv", "DENGINE_ACCESS_TOKEN"
+    env = os.environ | {"DENGINE_ACCESS_TOKEN": (token := new_token("ops"))}
+    done = subprocess.run(
+        [sys.executable, "-m", "dengine", *command], env=env, capture_output=True, text=True
+    )
+    assert (done.returncode, done.stdout) == (0, f"{token}\n"), done.stderr
+
+
+@pytest.mark.long
 def test_options_of_put(closed):
     put = "put", "a", "new", "--dir", closed
     with library.connect(closed) as store, store.lease() as lease:
