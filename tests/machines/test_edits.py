@@ -17,6 +17,7 @@ from tests.cli.invoke import dengine as cli
 from tests.machines.ledger import Ledger
 from tests.machines.programs import as_if_killed
 from tests.support.cluster import Cluster
+from tests.support.engines import until
 
 PAY = """def pay(self, amount: int, note: str = "") -> int:
     self.total += amount - 1
@@ -164,16 +165,20 @@ def test_closing_logs_no_state_that_the_log_has_already(use, tmp_path):
     assert pieces() == 2  # the initial state, and that after the command
 
 
-@pytest.mark.timing  # on a busy machine, a snapshot can begin before a start has dropped them
 def test_states_of_earlier_closes_do_not_pile_up_in_snapshots(tmp_path):
-    async def pay_in(account):
-        options = {"machines": {"ledger": Ledger()}, "overrides": {"raft.snapshot.bytes": 1 << 20}}
+    async def pay_in(account, until_snapshot=False):
+        options = {"machines": {"ledger": Ledger()}, "overrides": {"raft.snapshot.bytes": 4 << 20}}
         async with dengine.Engine.open(tmp_path, **options) as engine:
             await engine.machine("ledger").pay_in(account, 1)
+            if until_snapshot:
+                for _ in range(200):
+                    await engine.put("filler", bytes(10_000))
+                await until("a snapshot is complete", lambda: any(tmp_path.rglob("*.snap")))
 
-    for account in (os.urandom(50_000).hex(), *"a" * 25):
+    for account in (os.urandom(50_000).hex(), *"a" * 24):
         asyncio.run(pay_in(account))
-    assert min(each.stat().st_size for each in tmp_path.rglob("*.snap")) < 500_000
+    asyncio.run(pay_in("a", until_snapshot=True))
+    assert max(each.stat().st_size for each in tmp_path.rglob("*.snap")) < 500_000
 
 
 def test_unknown_source_matches_any(tmp_path):
