@@ -111,6 +111,7 @@ TESTS = {"0": "", "1": "*/*"}.get(chosen := os.environ.get("DENGINE_TESTS", "0")
 MODULES = os.environ.get("DENGINE_MODULES", "*/*").split()
 BUILD = Path("build", FLAVOUR)
 TRANSLATED = Path("build", "c-debug" if DEBUG else "c")
+OBJECTS = BUILD / "temp" / sysconfig.get_config_var("SOABI")  # each Python needs its own
 FINGERPRINT = BUILD / "fingerprint"  # the digests of the inputs and modules of a clean build
 JOB_BYTES = 250 << 20  # the peak memory of Cython or the compiler on the largest module
 MODULES_PER_WORKER = 12  # Cython keeps about 11 MB for each module that a process has translated
@@ -323,7 +324,7 @@ class BuildInParallel(build_ext):
         inputs = digest_of_inputs()
         is_clean = not TRANSLATED.exists() and not (BUILD / "lib").exists()
         if self.inplace:
-            self.build_lib, self.build_temp = str(BUILD / "lib"), str(BUILD / "temp")
+            self.build_lib, self.build_temp = str(BUILD / "lib"), str(OBJECTS)
             self.translate_and_compile(TRANSLATED)
             if is_clean and inputs == digest_of_inputs():  # later builds rely on file times
                 FINGERPRINT.write_text(fingerprint(inputs))

@@ -79,6 +79,16 @@ def test_wheel_has_a_change_that_file_times_hide(checkout, name, text):
     assert install(checkout) == (False, 2)
 
 
+def test_another_python_does_not_link_the_objects_of_the_first(checkout):
+    setup = (
+        "import runpy, sysconfig; sysconfig.get_config_vars().update({}); "
+        "runpy.run_path('setup.py', run_name='__main__')"
+    )
+    for variables, is_compiled in ("", False), ("SOABI='cpython-399'", True):
+        output = python(checkout, "-c", setup.format(variables), "build_ext", "--inplace")
+        assert ("base.number (faults)" in output) == is_compiled
+
+
 @pytest.mark.parametrize(("limit", "jobs"), [(200 * MIB, 1), (700 * MIB, 2), (900 * MIB, 3)])
 def test_jobs_fit_the_memory_of_the_container(checkout, limit, jobs):
     (checkout / "memory.stat").write_text(f"anon {100 * MIB}\nfile {500 * MIB}\n")
