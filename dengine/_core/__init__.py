@@ -39,7 +39,7 @@ class Library(ExtensionFileLoader):
         try:
             module = super().create_module(entry)
         except ImportError as error:
-            raise ModuleNotFoundError(f"cannot load {spec.name}: {error}", name=spec.name) from None
+            raise ModuleNotFoundError(f"cannot load {spec.name}: {error}") from None
         module.__name__, module.__package__ = spec.name, spec.parent
         return module
 
