@@ -1,6 +1,6 @@
 """Smoke test for an installed wheel. Run it outside the checkout; it prints OK on success.
 
-It covers a Store, a shared one, an Engine, the command line, and a server with a client. The wheel
+It covers a Store, a shared one, an Engine, the command line, and a cluster with clients. The wheel
 must have gRPC, so build it with libnghttp2-dev installed.
 """
 
@@ -9,7 +9,6 @@ import socket
 import subprocess
 import sys
 import tempfile
-import threading
 from contextlib import ExitStack
 from importlib import import_module, metadata
 from pathlib import Path
@@ -50,36 +49,33 @@ async def engine(directory: Path) -> None:
         await asyncio.to_thread(page, port)
 
 
-def server(directory: Path) -> None:
-    """Start a server, wait for its startup log line, use it, and stop it with SIGTERM."""
+def cluster(directory: Path) -> None:
+    """Start three nodes, write to one, read from each, and stop them with SIGTERM."""
     with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(3)]
-        for each in sockets:
-            each.bind(("127.0.0.1", 0))
-        http, health, raft = [each.getsockname()[1] for each in sockets]
+        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(9)]
+        ports = [each.getsockname()[1] for each in sockets]
+    http, health, raft = ports[:3], ports[3:6], ports[6:]
+    members = ", ".join(f'{{ id = {i + 1}, address = "127.0.0.1:{raft[i]}" }}' for i in range(3))
     directory.mkdir()
-    (directory / "node.toml").write_text(
-        f'[cluster]\nnode_id = 1\ndb_root_dir = "{directory}/db"\n'
-        f'initial_cluster = [{{ id = 1, address = "127.0.0.1:{raft}" }}]\n'
-        f"[http]\nport = {http}\nhealth_port = {health}\n"
-    )
-    with subprocess.Popen(
-        [sys.executable, "-m", "dengine", "serve", "--config-path", directory / "node.toml"],
-        stderr=subprocess.PIPE,
-        text=True,
-    ) as node:
-        watchdog = threading.Timer(60, node.kill)
-        watchdog.start()
-        assert node.stderr is not None
-        started = next((line for line in node.stderr if "serving on" in line), "")
-        assert started, "the server did not log that it is serving"
-        with dengine.Client([f"http://127.0.0.1:{http}"]) as client:
-            client.put("k", "v")
-            assert client.get("k") == b"v"
-        node.terminate()
-        node.stderr.read()
-        watchdog.cancel()
-    assert node.returncode == 0, node.returncode
+    nodes = []
+    with ExitStack() as stack:
+        for i in range(3):
+            file = directory / f"n{i + 1}.toml"
+            file.write_text(
+                f'[cluster]\nnode_id = {i + 1}\ndb_root_dir = "{directory}/{file.stem}"\n'
+                f"initial_cluster = [{members}]\n"
+                f"[http]\nport = {http[i]}\nhealth_port = {health[i]}\n"
+            )
+            serve = ["serve", "--config-path", str(file), "--log-level", "error"]
+            nodes.append(subprocess.Popen([sys.executable, "-m", "dengine", *serve]))
+            stack.callback(nodes[i].wait)
+            stack.callback(nodes[i].terminate)
+        with dengine.Client([f"http://127.0.0.1:{http[0]}"], timeout=60) as first:
+            first.put("k", "v")
+        for port in http:
+            with dengine.Client([f"http://127.0.0.1:{port}"], timeout=60) as client:
+                assert client.get("k") == b"v"
+    assert [node.returncode for node in nodes] == [0, 0, 0], nodes
 
 
 if __name__ == "__main__":
@@ -109,5 +105,5 @@ if __name__ == "__main__":
         )
         store(Path(scratch, "store"))
         asyncio.run(engine(Path(scratch, "engine")))
-        server(Path(scratch, "server"))
+        cluster(Path(scratch, "cluster"))
     print("OK")

@@ -31,7 +31,7 @@ if os.environ["DENGINE_PORTABLE"] == "1":
 top = pathlib.Path(sys.argv[1])
 wheel_check.store(top / ("long" * 30))
 asyncio.run(wheel_check.engine(top / "engine"))
-wheel_check.server(top / "server")
+wheel_check.cluster(top / "cluster")
 with dengine.open(top / "large", strategy="MemFirst") as store:
     for i in range(2000):
         store[b"%d" % i] = bytes(4000)
@@ -41,11 +41,12 @@ done = threading.Event()
 fork.fork(bytes, lambda result, _: result == b"" and done.set())
 assert done.wait(20)
 """
-# The exceptions in /proc are read by libuv and prometheus_client, which do without them elsewhere.
+# The exceptions are calls of libuv and prometheus_client, which do without them elsewhere.
 LINUX_ONLY = re.compile(
     r'"/proc/(?!(version_signature|stat|self/(stat|limits|fd))")'
     r'|"/sys/fs|"/dev/shm|\b(fallocate|fadvise64|statx|memfd_create|waitid|syncfs'
-    r"|mincore|prctl)\(|O_PATH|F_[GS]ET_RW_HINT|F_SETLEASE|F_ADD_SEALS|MADV_(HUGEPAGE|DONTFORK)"
+    r'|mincore|prctl(?!\(PR_SET_NAME, "libuv))\('
+    r"|O_PATH|F_[GS]ET_RW_HINT|F_SETLEASE|F_ADD_SEALS|MADV_(HUGEPAGE|DONTFORK)"
     r"|RUSAGE_THREAD|SIOCOUTQ|TIOCOUTQ|TCP_(SYNCNT|NOTSENT_LOWAT|KEEPIDLE)"
 )
 # CPython makes these calls itself from 3.13 on, for its allocators and thread names.
