@@ -6,8 +6,8 @@ import os
 import re
 import tempfile
 from collections.abc import Mapping
-from contextlib import suppress
 from importlib.resources import files
+from pathlib import Path
 
 from dengine.errors import ConfigError
 
@@ -39,16 +39,18 @@ def write(directory: str, texts: Mapping[str, str], *, force: bool) -> None:
             "nothing was written; choose another directory, or overwrite with "
             "--force"
         )
-    ready: dict[str, str] = {}
     done: list[str] = []
     try:
         os.makedirs(directory, exist_ok=True)
-        for name, text in texts.items():
-            mode = KEY_MODE if name.endswith(".key") else MODE
-            ready[name] = write_temporary(directory, text, mode)
-        for name in texts:
-            os.replace(ready[name], os.path.join(directory, name))
-            done.append(name)
+        # It is private, so nobody can open a key before that has its mode.
+        with tempfile.TemporaryDirectory(prefix=".dengine-", dir=directory) as scratch:
+            for name, text in texts.items():
+                file = Path(scratch, name)
+                file.write_text(text, encoding="utf-8")
+                file.chmod(KEY_MODE if name.endswith(".key") else MODE)
+            for name in texts:
+                os.replace(os.path.join(scratch, name), os.path.join(directory, name))
+                done.append(name)
     except OSError as error:
         for name in done:
             if name not in existing:
@@ -57,20 +59,3 @@ def write(directory: str, texts: Mapping[str, str], *, force: bool) -> None:
             f"{os.path.abspath(directory)}: {error.strerror}; nothing was written; "
             "choose a writable directory: dengine init DIR"
         ) from None
-    finally:
-        for path in ready.values():
-            with suppress(FileNotFoundError):
-                os.unlink(path)
-
-
-def write_temporary(directory: str, text: str, mode: int) -> str:
-    """Write the text to a temporary file in `directory` and return its path."""
-    number, path = tempfile.mkstemp(prefix=".dengine-", dir=directory)
-    try:
-        with open(number, "w", encoding="utf-8") as file:
-            file.write(text)
-            os.fchmod(number, mode)
-    except BaseException:
-        os.unlink(path)
-        raise
-    return path
