@@ -6,7 +6,7 @@ import json
 import os
 import sys
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -14,7 +14,7 @@ from dengine import errors
 from dengine._model.json_fields import json_field
 from dengine.cli.check import heading
 from dengine.cli.directory import require_node
-from dengine.cli.fsck.findings import DAMAGED, Segment, Severity
+from dengine.cli.fsck.findings import DAMAGED, Severity
 from dengine.cli.fsck.scan import lock_holder, scan_directory, total_bytes
 from dengine.cli.fsck.verify import MAX_INDEX, Verification
 from dengine.cli.progress import Bar
@@ -22,6 +22,8 @@ from dengine.cli.progress import Bar
 if TYPE_CHECKING:
     from dengine._model.log_records import Payload, RecordedChange
     from dengine.cli.fsck.verify import EndOfRecords, StoredRecord
+
+Row = Mapping[str, Any]  # a line of --json, whose `type` determines the other fields
 
 HEADERS = ("ok", "blank", "damaged", "of a newer format")
 SLOTS = ("ok", "damaged", "of a newer format")
@@ -75,8 +77,8 @@ def dump(directory: str, first: int, last: int, as_json: bool) -> None:
             else heading(directory, running)
         )
         try:
-            for line in lines(found, first, last, JsonFormat() if as_json else TextFormat(), bar):
-                click.echo(line)
+            for row in rows(found, first, last, bar):
+                click.echo(json.dumps(to_json(row)) if as_json else TEXTS[row["type"]](row))
         except FileNotFoundError as error:
             raise errors.StorageError(
                 f"{os.fsdecode(error.filename)} was removed while the running"
@@ -88,102 +90,88 @@ def dump(directory: str, first: int, last: int, as_json: bool) -> None:
     click.get_current_context().exit(3 if found.verdict == Severity.UNREADABLE else 0)
 
 
-def lines(
-    found: Verification,
-    first: int,
-    last: int,
-    form: TextFormat | JsonFormat,
-    progress: Callable[[int], None],
-) -> Iterator[str]:
+def rows(
+    found: Verification, first: int, last: int, progress: Callable[[int], None]
+) -> Iterator[Row]:
     """Yield the output in on-disk order. `progress` is called with the size of each record."""
     for number, (fault, fields) in enumerate(found.slots):
-        yield form.slot(number, fault, fields)
+        yield {"type": "slot", "slot": number, "state": SLOTS[fault], **({} if fault else fields)}
     for s in found.segments:
         if (s.fault == 0 and s.first > last) or (s.state == "live" and s.last < first):
             continue
-        yield form.segment(s, HEADERS[DAMAGED if s.headless else s.fault])
+        valid = {} if s.fault else {name: s.header[name] for name in HEADER_FIELDS}
+        yield {
+            "type": "segment",
+            "file": s.name,
+            "epoch": s.epoch,
+            "bytes": s.size,
+            "header": HEADERS[DAMAGED if s.headless else s.fault],
+            "state": s.state,
+            **valid,
+        }
         for number, mark in enumerate(s.marks, 1):
             if mark is not None:
-                yield form.mark(number, mark, is_newest=mark == found.mark)
+                yield {"type": "mark", "mark": number, **mark, "newest": mark == found.mark}
         if s.fault:
             continue
         for row in found.records(s, first, last):
-            if row["type"] == "end":
-                yield form.end(row)
-            else:
-                yield form.record(row)
+            yield row
+            if row["type"] == "record":
                 progress(row["length"])
 
 
-class JsonFormat:
-    def slot(self, number: int, fault: int, fields: Mapping[str, int]) -> str:
-        valid = {} if fault else fields
-        return json_line({"type": "slot", "slot": number, "state": SLOTS[fault], **valid})
-
-    def segment(self, s: Segment, header: str) -> str:
-        valid = {} if s.fault else {name: s.header[name] for name in HEADER_FIELDS}
-        return json_line(
-            {
-                "type": "segment",
-                "file": s.name,
-                "epoch": s.epoch,
-                "bytes": s.size,
-                "header": header,
-                "state": s.state,
-                **valid,
-            }
-        )
-
-    def mark(self, number: int, fields: Mapping[str, int], *, is_newest: bool) -> str:
-        return json_line({"type": "mark", "mark": number, **fields, "newest": is_newest})
-
-    def record(self, row: StoredRecord) -> str:
-        return json_line(row)
-
-    def end(self, row: EndOfRecords) -> str:
-        return json_line(row)
+def slot_text(row: Row) -> str:
+    if row["state"] != "ok":
+        return f"meta slot {row['slot']}: {row['state']}"
+    dirty = ", the last run acknowledged from the page cache" if row["dirty"] else ""
+    recovering = ", recovering" if row["doubt"] else ""
+    return (
+        f"meta slot {row['slot']}: save {row['sequence']}, node {row['node']} of cluster "
+        f"{row['cluster']:016x}, incarnation {row['incarnation']:016x}, "
+        f"term {row['term']}, vote for {row['vote']}{dirty}{recovering}"
+    )
 
 
-class TextFormat:
-    def slot(self, number: int, fault: int, fields: Mapping[str, int]) -> str:
-        if fault:
-            return f"meta slot {number}: {SLOTS[fault]}"
-        dirty = ", the last run acknowledged from the page cache" if fields["dirty"] else ""
-        recovering = ", recovering" if fields["doubt"] else ""
-        return (
-            f"meta slot {number}: save {fields['sequence']}, node {fields['node']} of cluster "
-            f"{fields['cluster']:016x}, incarnation {fields['incarnation']:016x}, "
-            f"term {fields['term']}, vote for {fields['vote']}{dirty}{recovering}"
-        )
+def segment_text(row: Row) -> str:
+    if row["header"] != "ok":
+        what = f"header {row['header']}"
+    else:
+        index, term, crc = row["anchor_index"], row["anchor_term"], row["anchor_crc"]
+        what = f"anchored at entry {index} of term {term}, crc {crc:08x}"
+    return f"\n{row['file']}: epoch {row['epoch']}, {row['bytes']} bytes, {what}: {row['state']}"
 
-    def segment(self, s: Segment, header: str) -> str:
-        if s.fault or s.headless:
-            what = f"header {header}"
-        else:
-            index, term, crc = s.anchor
-            what = f"anchored at entry {index} of term {term}, crc {crc:08x}"
-        return f"\n{s.name}: epoch {s.epoch}, {s.size} bytes, {what}: {s.state}"
 
-    def mark(self, number: int, fields: Mapping[str, int], *, is_newest: bool) -> str:
-        newest = " (newest: all entries up to here are durable)" if is_newest else ""
-        return (
-            f"  watermark {number}: sync {fields['sequence']} covered entry {fields['index']} of "
-            f"term {fields['term']}, epoch {fields['epoch']} up to offset {fields['offset']}, "
-            f"commit {fields['commit']}{newest}"
-        )
+def mark_text(row: Row) -> str:
+    newest = " (newest: all entries up to here are durable)" if row["newest"] else ""
+    return (
+        f"  watermark {row['mark']}: sync {row['sequence']} covered entry {row['index']} of "
+        f"term {row['term']}, epoch {row['epoch']} up to offset {row['offset']}, "
+        f"commit {row['commit']}{newest}"
+    )
 
-    def record(self, row: StoredRecord) -> str:
-        return (
-            f"  {row['index']:>8} term {row['term']} {row['kind']:<7} flags {row['flags']} "
-            f"{row['length']:>5} bytes at {row['offset']:<8} {payload(row)}"
-            f"{' (dead)' if row['dead'] else ''}"
-        ).rstrip()
 
-    def end(self, row: EndOfRecords) -> str:
-        trailing = row["bytes_behind"]
-        what = "zeros to the end of the file" if trailing is None else f"data at offset {trailing}"
-        why = f": entry {row['after'] + 1} {row['why']}" if row["why"] else ""
-        return f"  end at {row['offset']}, after entry {row['after']}{why}; followed by {what}"
+def record_text(row: StoredRecord) -> str:
+    return (
+        f"  {row['index']:>8} term {row['term']} {row['kind']:<7} flags {row['flags']} "
+        f"{row['length']:>5} bytes at {row['offset']:<8} {payload(row)}"
+        f"{' (dead)' if row['dead'] else ''}"
+    ).rstrip()
+
+
+def end_text(row: EndOfRecords) -> str:
+    trailing = row["bytes_behind"]
+    what = "zeros to the end of the file" if trailing is None else f"data at offset {trailing}"
+    why = f": entry {row['after'] + 1} {row['why']}" if row["why"] else ""
+    return f"  end at {row['offset']}, after entry {row['after']}{why}; followed by {what}"
+
+
+TEXTS: dict[str, Callable[[Any], str]] = {
+    "slot": slot_text,
+    "segment": segment_text,
+    "mark": mark_text,
+    "record": record_text,
+    "end": end_text,
+}
 
 
 def payload(row: Payload) -> str:
@@ -225,10 +213,6 @@ def quote(data: bytes) -> str:
     except UnicodeDecodeError:
         return repr(data)
     return f'"{word}"' if word.isprintable() else repr(data)
-
-
-def json_line(row: Mapping[str, object]) -> str:
-    return json.dumps(to_json(row))
 
 
 def to_json(row: Mapping[str, object]) -> dict[str, object]:
