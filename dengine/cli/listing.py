@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from contextlib import closing
-from typing import TYPE_CHECKING, Any, TypedDict
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -14,7 +14,7 @@ from dengine.cli.arguments import TextCommand, bytes_of, ignored_prefix_option
 from dengine.cli.attach import Access
 from dengine.cli.kv import client_options, consistency_option, json_line, json_option, open_reader
 from dengine.cli.output import standard_output
-from dengine.client._commands.ranges import bounds, entries
+from dengine.client._commands.ranges import Bounds, bounds, entries
 
 if TYPE_CHECKING:
     from dengine._api.interfaces import RangeIterator
@@ -22,14 +22,6 @@ if TYPE_CHECKING:
     from dengine.store._unshared import Store
 
     Rows = RangeIterator[Any] | Generator[Any, None, None]
-
-    class Query(TypedDict):
-        prefix: bytes
-        start: bytes
-        end: bytes
-        limit: int | None
-        reverse: bool
-        consistency: Consistency | None
 
 
 MAX_LIMIT = 10**18  # the largest limit that a node accepts
@@ -78,24 +70,18 @@ def list(
     """
     if keys + count + as_json > 1:
         raise click.UsageError("--keys, --count and --json are mutually exclusive.")
-    query: Query = {
-        "prefix": bytes_of(prefix),
-        "start": bytes_of(start),
-        "end": bytes_of(end),
-        "limit": limit,
-        "reverse": reverse,
-        "consistency": consistency,
-    }
-    if bounds(**query).is_empty:
+    selected = bounds(bytes_of(prefix), bytes_of(start), bytes_of(end), limit, reverse, consistency)
+    if selected.is_empty:
         raise click.UsageError(
             "The range is empty: --start is the lower bound and --end the upper "
             "bound, even with --reverse, and both are combined with PREFIX."
         )
+    query = selected._asdict()
     with open_reader(endpoint, timeout) as client:
         if count:
             number = client.count(**query)
         elif as_json:
-            found: Rows = entries_of(client, query)
+            found: Rows = entries_of(client, selected)
         else:  # a response stream stays readable after the client is closed
             found = client.keys(**query) if keys else client.items(**query)
     if count:
@@ -104,15 +90,15 @@ def list(
         write(found, reverse, json_line if as_json else line)
 
 
-def entries_of(db: Client | Store, query: Query) -> Rows:
+def entries_of(db: Client | Store, selected: Bounds) -> Rows:
     """Return the key, value and revision of each item."""
     from dengine.client import Client  # not before --dir has started its helper
 
     if isinstance(db, Client):
-        return db._stream(entries(bounds(**query)), None)
+        return db._stream(entries(selected), None)
     from dengine._core.store.scan import Part  # the pure Python wheel lacks it
 
-    prefix, start, end, limit, reverse, _ = bounds(**query)
+    prefix, start, end, limit, reverse, _ = selected
     rows = db._pin().scan(prefix, start, end or None, limit=limit, reverse=reverse, part=Part.ROWS)
     return (row[:3] for row in rows)
 
