@@ -15,7 +15,7 @@ import click
 from dengine import errors
 from dengine.cli.arguments import TextCommand, bytes_of, ignored_prefix_option
 from dengine.cli.attach import Access
-from dengine.cli.kv import client_options, open_reader
+from dengine.cli.kv import client_options, open_database
 from dengine.cli.output import (
     discard_output,
     make_private_if_file,
@@ -61,7 +61,7 @@ def export(prefix: str, endpoint: str | Store, timeout: float, *, keys_only: boo
     is complete only if the exit status is 0.
     """
     selected = bytes_of(prefix)
-    with open_reader(endpoint, timeout) as db:
+    with open_database(endpoint, timeout) as db:
         if not (selected or keys_only) and has_machines(db):
             raise errors.ConfigError(
                 "an export would leave out this store's state machines; use `dengine backup`, "

@@ -7,7 +7,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING, NoReturn, TypeVar
 
 import click
 from click.core import ParameterSource
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from dengine.store._unshared import Store
 
 Command = Callable[..., None]
+S = TypeVar("S", bound="Store | SharedStore")
 SLOW_S = 1.0
 INTERRUPTED = "interrupted: the write may or may not be applied, now or later"
 ENDPOINTS = "127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083"
@@ -101,7 +102,7 @@ def put(
         raise click.UsageError("--if-match and --if-none-match are mutually exclusive.")
     data = standard_input() if value == "-" else bytes_of(value)
     if_revision = 0 if if_none_match else if_match
-    with open_writer(endpoint, timeout) as db:
+    with open_database(endpoint, timeout) as db, writing():
         revision = db.put(
             bytes_of(key),
             data,
@@ -127,7 +128,7 @@ def get(
     The value is written as raw bytes. On a terminal, control characters and invalid UTF-8 are
     escaped, and a newline follows. Exits with status 1 if the key does not exist.
     """
-    with open_reader(endpoint, timeout) as client:
+    with open_database(endpoint, timeout) as client:
         entry = client.entry(bytes_of(key), consistency=consistency)
         if entry is None:
             _missing(client, key)
@@ -165,11 +166,11 @@ def delete(key: str, if_match: int | None, prefix: bool, endpoint: str, timeout:
         source = click.get_current_context().get_parameter_source("timeout")
         total = None if source is ParameterSource.DEFAULT else timeout
         slow = f"still deleting, or waiting for {endpoint}"
-        with open_client(endpoint, timeout, write=True, slow=slow) as client:
+        with open_client(endpoint, timeout, slow=slow) as client, writing():
             deleted = client.delete_range(bytes_of(key), timeout=total)
         click.echo(deleted)
         return
-    with open_client(endpoint, timeout, write=True) as client:
+    with open_client(endpoint, timeout) as client, writing():
         if not client.delete(bytes_of(key), if_revision=if_match):
             _missing(client, key)
 
@@ -180,29 +181,25 @@ def json_line(key: bytes, value: bytes | None, revision: int) -> bytes:
     return f"{json.dumps(fields)}\n".encode()
 
 
-def open_reader(endpoint: str | Store, timeout: float) -> AbstractContextManager[Client | Store]:
-    """Open a Client for reading, unless --dir has replaced the endpoint with a store."""
+def open_database(endpoint: str | S, timeout: float) -> AbstractContextManager[Client | S]:
+    """Open a Client, unless --dir has replaced the endpoint with a store."""
     if isinstance(endpoint, str):
-        return open_client(endpoint, timeout, write=False)
+        return open_client(endpoint, timeout)
     return nullcontext(endpoint)
 
 
 @contextmanager
-def open_writer(endpoint: str | SharedStore, timeout: float) -> Iterator[Client | SharedStore]:
-    """The same for writing."""
-    if isinstance(endpoint, str):
-        with open_client(endpoint, timeout, write=True) as client:
-            yield client
-    else:
-        try:
-            yield endpoint
-        except KeyboardInterrupt:
-            raise errors.OutcomeUnknownError(INTERRUPTED) from None
+def writing() -> Iterator[None]:
+    """Report Ctrl-C as an unknown outcome, since it does not cancel a write that was sent."""
+    try:
+        yield
+    except KeyboardInterrupt:
+        raise errors.OutcomeUnknownError(INTERRUPTED) from None
 
 
 @contextmanager
-def open_client(endpoint: str, timeout: float, *, write: bool, slow: str = "") -> Iterator[Client]:
-    """Yield a Client. Report a slow request on a terminal, and an interrupted write as unknown."""
+def open_client(endpoint: str, timeout: float, *, slow: str = "") -> Iterator[Client]:
+    """Yield a Client. Report a slow request on a terminal."""
     from dengine.client import Client  # not before --dir has started its helper
 
     slow = slow or f"no response yet from {endpoint}; retrying for up to {timeout:g} s"
@@ -213,10 +210,6 @@ def open_client(endpoint: str, timeout: float, *, write: bool, slow: str = "") -
             start_thread(waiting)
         try:
             yield client
-        except KeyboardInterrupt:
-            if not write:
-                raise
-            raise errors.OutcomeUnknownError(INTERRUPTED) from None
         finally:
             waiting.cancel()
 

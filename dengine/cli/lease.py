@@ -9,7 +9,7 @@ import click
 
 from dengine._model.arguments import MAX_TTL_S, MIN_TTL_S
 from dengine.cli.arguments import Group, Seconds
-from dengine.cli.kv import connection, open_client
+from dengine.cli.kv import connection, open_client, writing
 from dengine.cli.listing import escape
 from dengine.cli.output import print_error
 from dengine.client._commands import leases
@@ -39,7 +39,7 @@ def grant(ttl: float, endpoint: str, timeout: float) -> None:
 
     The lease expires after SECONDS unless it is renewed.
     """
-    with open_client(endpoint, timeout, write=True) as client:
+    with open_client(endpoint, timeout) as client, writing():
         click.echo(client._request(leases.grant(ttl), None))
 
 
@@ -48,7 +48,7 @@ def grant(ttl: float, endpoint: str, timeout: float) -> None:
 @connection
 def renew(ids: tuple[int, ...], endpoint: str, timeout: float) -> None:
     """Renew leases once, resetting their TTLs."""
-    with open_client(endpoint, timeout, write=True) as client:
+    with open_client(endpoint, timeout) as client, writing():
         missing = client._request(leases.renew(ids), None)
     if missing:
         exit_not_found(*missing)
@@ -59,7 +59,7 @@ def renew(ids: tuple[int, ...], endpoint: str, timeout: float) -> None:
 @connection
 def end(lease: int, endpoint: str, timeout: float) -> None:
     """Revoke a lease and delete its keys."""
-    with open_client(endpoint, timeout, write=True) as client:
+    with open_client(endpoint, timeout) as client, writing():
         if not client._request(leases.revoke(lease, idempotency_header()), None):
             exit_not_found(lease)
 
@@ -72,7 +72,7 @@ def keys(lease: int, endpoint: str, timeout: float) -> None:
 
     Prints one key per line, in the same format as `dengine list`.
     """
-    with open_client(endpoint, timeout, write=False) as client:
+    with open_client(endpoint, timeout) as client:
         found = client._request(leases.keys_of(lease), None)
     if found is None:
         exit_not_found(lease)
@@ -91,7 +91,7 @@ def list_leases(endpoint: str, timeout: float, *, as_json: bool) -> None:
     """
     rows: list[Mapping[str, object]] = []
     start: int | None = 1
-    with open_client(endpoint, timeout, write=False) as client:
+    with open_client(endpoint, timeout) as client:
         while start is not None:
             some, start = client._request(leases.page(start), None)
             rows += some

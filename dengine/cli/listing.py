@@ -12,7 +12,7 @@ from dengine import errors
 from dengine._model.types import Consistency
 from dengine.cli.arguments import TextCommand, bytes_of, ignored_prefix_option
 from dengine.cli.attach import Access
-from dengine.cli.kv import client_options, consistency_option, json_line, json_option, open_reader
+from dengine.cli.kv import client_options, consistency_option, json_line, json_option, open_database
 from dengine.cli.output import standard_output
 from dengine.client._commands.ranges import Bounds, bounds, entries
 
@@ -77,7 +77,7 @@ def list(
             "bound, even with --reverse, and both are combined with PREFIX."
         )
     query = selected._asdict()
-    with open_reader(endpoint, timeout) as client:
+    with open_database(endpoint, timeout) as client:
         if count:
             number = client.count(**query)
         elif as_json:

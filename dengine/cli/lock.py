@@ -37,7 +37,7 @@ def list_locks(prefix: str, endpoint: str, timeout: float, *, as_json: bool) -> 
     `waits`, the fencing token and the label. It reads all keys with the prefix.
     """
     queues: dict[bytes, list[KeyValue]] = defaultdict(list)
-    with open_client(endpoint, timeout, write=False) as client:
+    with open_client(endpoint, timeout) as client:
         selected = bounds(bytes_of(prefix), b"", b"", None, False, "linearizable")
         for entry in client._stream(entries(selected), None):
             name, _, lease = entry.key.rpartition(WAITERS)

@@ -130,7 +130,7 @@ def test_commands_ignore_case_and_similar_keys_are_suggested(peer):
 def test_slow_request_prints_a_notice_on_a_terminal(closed, capsys, monkeypatch):
     monkeypatch.setattr(kv, "SLOW_S", 0.0)
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True, raising=False)
-    with kv.open_client(closed, 0.3, write=False) as client, pytest.raises(errors.UnavailableError):
+    with kv.open_client(closed, 0.3) as client, pytest.raises(errors.UnavailableError):
         client.get("k")
     assert f"no response yet from {closed}; retrying for up to 0.3 s" in capsys.readouterr().err
 
