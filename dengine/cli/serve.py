@@ -11,7 +11,11 @@ from dengine import config
 from dengine._model.names import START_FILE
 from dengine._node import ports
 from dengine._system import logs
+from dengine.config._schema import FIELDS
 from dengine.errors import ConfigError
+
+# The settings that have a flag, by the name of its parameter.
+OVERRIDES = {key.rpartition(".")[2]: key for key, field in FIELDS.items() if field.extra("flag")}
 
 
 def parse_node_id(ctx: click.Context, param: click.Parameter, value: str | None) -> int | None:
@@ -60,15 +64,7 @@ node_id_option = click.option(
     help="Log level.",
 )
 def serve(
-    file: str | None,
-    config_path: str | None,
-    node_id: int | None,
-    host: str | None,
-    port: int | None,
-    health_port: int | None,
-    listen_address: str | None,
-    db_root_dir: str | None,
-    log_level: str | None,
+    file: str | None, config_path: str | None, log_level: str | None, **flags: int | str | None
 ) -> None:
     """Run a node until SIGINT or SIGTERM.
 
@@ -82,11 +78,7 @@ def serve(
             "`dengine init` creates one."
         )
     level = logs.setup(log_level)
-    settings = config.load(files[0], {
-        "http.host": host, "http.port": port, "http.health_port": health_port,
-        "cluster.node_id": node_id, "cluster.listen_address": listen_address,
-        "cluster.db_root_dir": db_root_dir,
-    })  # fmt: skip
+    settings = config.load(files[0], {OVERRIDES[name]: value for name, value in flags.items()})
     logs.setup(level, settings.cluster.node_id)
     # The helper of a shared store may have the ports, until the server makes it stop.
     if not os.path.exists(os.path.join(settings.cluster.db_root_dir, START_FILE)):
