@@ -6,6 +6,7 @@ import logging
 import os
 import re
 from collections.abc import Iterator, Mapping
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 import msgspec
@@ -198,10 +199,7 @@ def _check(
 
 def value_of(config: Config, path: str) -> object:
     """Return the attribute with this dotted name, or `config` itself for ""."""
-    value: object = config
-    for name in path.split(".") if path else ():
-        value = getattr(value, name)
-    return value
+    return attrgetter(path)(config) if path else config
 
 
 def _from_table(

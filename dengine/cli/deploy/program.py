@@ -7,11 +7,13 @@ import os
 import re
 import shlex
 import shutil
+import stat
 import sys
 from importlib import metadata
 from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
+from dengine._system.directories import ancestors
 from dengine.version import VERSION
 
 SYSTEM_PREFIX = "/opt/dengine"  # install location for services, which cannot read home directories
@@ -45,11 +47,7 @@ def is_world_accessible(path: str) -> bool:
     real = os.path.realpath(path)
     if is_hidden(real) or not os.path.exists(real):
         return False
-    while real != "/":
-        if not os.stat(real).st_mode & 0o001:
-            return False
-        real = os.path.dirname(real)
-    return True
+    return all(os.stat(each).st_mode & stat.S_IXOTH for each in ancestors(real) if each != "/")
 
 
 def is_hidden(path: str, hidden: tuple[str, ...] = HOMES + TEMPORARY) -> bool:
