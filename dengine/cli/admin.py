@@ -35,12 +35,14 @@ CHECK_FIRST = "the request may have succeeded, so check before retrying"
 USE_HEALTH_PORT = "use its health port (http.health_port in its configuration)"
 
 
-def health_options(timeout: float, timeout_help: str, note: str = "") -> Callable[[F], F]:
+def health_options(
+    timeout: float, timeout_help: str, note: str = "", *, default: str = HEALTH
+) -> Callable[[F], F]:
     """Return a decorator that adds --health and --timeout. `note` extends the help of --health."""
     add_health = click.option(
         "--health",
         envvar="DENGINE_HEALTH",
-        default=HEALTH,
+        default=default,
         show_default=True,
         show_envvar=True,
         metavar="URL[,URL...]",

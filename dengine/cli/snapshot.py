@@ -7,8 +7,7 @@ import json
 import click
 
 from dengine import errors
-from dengine.cli.admin import open_response, url_of
-from dengine.cli.arguments import seconds_option
+from dengine.cli.admin import health_options, open_response, url_of
 from dengine.cli.clusters import in_one_cluster
 
 HEALTH = "127.0.0.1:10001"
@@ -16,16 +15,9 @@ FIELDS = ("node_id", "snapshot", "revision", "up_to_date")
 
 
 @click.command()
-@click.option(
-    "--health",
-    envvar="DENGINE_HEALTH",
-    default=HEALTH,
-    show_default=True,
-    show_envvar=True,
-    metavar="URL",
-    help="Health endpoint of the node.",
+@health_options(
+    300.0, "Time to wait for the snapshot.", "The first takes the snapshot.", default=HEALTH
 )
-@seconds_option("--timeout", 300.0, "Time to wait for the snapshot.")
 def snapshot(health: str, timeout: float) -> None:
     """Make a running node write a snapshot now.
 
