@@ -16,7 +16,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
-from dengine._system.rate_limiter import LogRateLimiter, with_count
+from dengine._system.rate_limiter import LogRateLimiter
 from dengine._system.text import MAX_CHARACTERS, read_text
 from dengine.config._schema import split_address
 from dengine.errors import ConfigError
@@ -124,9 +124,11 @@ class Identity:
             try:
                 self._replace(self._load())
             except ConfigError as error:
-                self._warn(
+                self._limiter.warn(
+                    log,
+                    "files",
                     f"the changed TLS files cannot be used: {error}; keeping the previous "
-                    "ones until the node restarts"
+                    "ones until the node restarts",
                 )
             else:
                 log.info("reloaded the TLS files; new connections will use them")
@@ -134,7 +136,8 @@ class Identity:
         for file, at in self.contexts.expires.items():
             if (left := at - time.time()) < EXPIRY_WARNING_S:
                 when = f"expires in {left / 86400:.1f} days" if left > 0 else "has expired"
-                self._warn(f"the certificate in {file} {when}; renew it (no restart needed)", file)
+                text = f"the certificate in {file} {when}; renew it (no restart needed)"
+                self._limiter.warn(log, file, text)
 
     def _replace(self, new: Contexts) -> None:
         """Use the new contexts. Raise ConfigError if they would lock out peers or clients."""
@@ -181,10 +184,6 @@ class Identity:
             if covers(hosts_of(old), name) and not covers(hosts_of(new), name)
         ]
         return f"{setting} is no longer valid for {', '.join(lost)}" if lost else ""
-
-    def _warn(self, what: str, key: str = "files") -> None:
-        if times := self._limiter.due(key):
-            log.warning("%s", with_count(what, times))
 
     def _hash_files(self) -> bytes:
         found = hashlib.sha256()

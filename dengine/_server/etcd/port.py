@@ -23,7 +23,7 @@ from dengine._server.etcd.native import (
 from dengine._server.gate.incidents import address_of
 from dengine._server.http.routes import Routes
 from dengine._server.route_table import HEALTH, protected
-from dengine._system.rate_limiter import LogRateLimiter, with_count
+from dengine._system.rate_limiter import LogRateLimiter
 from dengine.config._schema import HISTORY_BYTES
 
 if TYPE_CHECKING:
@@ -111,9 +111,8 @@ class EtcdPort(Collector):
         if self.grpc is not None and (connection := self.grpc.accept(transport)):
             return connection
         why = NO_GRPC if self.grpc is None else TOO_MANY
-        if times := self.limiter.due(why):
-            line = f"refused a gRPC client: {why}; it was at {address_of(transport)}"
-            logger.warning("%s", with_count(line, times))
+        line = f"refused a gRPC client: {why}; it was at {address_of(transport)}"
+        self.limiter.warn(logger, why, line)
         with suppress(RuntimeError):  # the HTTP server has already refused it
             transport.write(refusal(why))
         transport.close()

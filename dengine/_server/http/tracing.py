@@ -21,7 +21,7 @@ from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExporter
 from opentelemetry.util.types import AttributeValue
 
 from dengine._server.route_table import template_of
-from dengine._system.rate_limiter import LogRateLimiter, with_count
+from dengine._system.rate_limiter import LogRateLimiter
 from dengine._system.threads import start_thread
 from dengine.version import VERSION
 
@@ -87,9 +87,7 @@ class WarningForwarder(logging.Handler):
         self.limiter = LogRateLimiter()
 
     def emit(self, record: logging.LogRecord) -> None:
-        times = self.limiter.due(record.msg)
-        if times is not None:
-            logger.warning("spans: %s", with_count(record.getMessage(), times))
+        self.limiter.warn(logger, record.msg, f"spans: {record.getMessage()}")
 
 
 class Spans:
