@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 from dengine._core.calls.engine import EngineBase
 from dengine._node.ports import drop_sockets
 from dengine._node.transport import listen
-from dengine._security.audit import Audit
 from dengine._server.application import create_admission, host_names
 from dengine._server.http.admission import Admission
 from dengine._server.http.health import STALLED_MS, Health
@@ -43,18 +42,9 @@ class HealthPort:
         *,
         host: str = "",
     ) -> None:
-        if engine is None:
-            engine = create_engine(node, config)
-            admission = create_admission(engine, node, config)
-        self.health = Health(
-            node,
-            http,
-            host_names(config, host),
-            engine,
-            admission,
-            Audit(config.cluster.node_id, config.access.audit_file),
-            config.cluster.name,
-        )
+        engine = engine or create_engine(node, config)
+        admission = admission or create_admission(engine, node, config)
+        self.health = Health(node, http, host_names(config, host), engine, admission, config)
         self.node = node
         self.admission = admission
         self.listener: Listener | None = None
@@ -94,9 +84,7 @@ class HealthPort:
         """Break the reference cycles of a closed port, which would keep the node's data."""
         self.node.failed.remove_done_callback(self.on_failure)
         self.health.metrics.registry.unregister(self.health.metrics)
-        del self.health.server, self.health.page
-        if self.admission is not None:
-            del self.admission.guard
+        del self.health.server, self.health.page, self.admission.guard
 
     def detach(self) -> None:
         """Release the sockets without using the event loop: after a fork, or if it is blocked."""

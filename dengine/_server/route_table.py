@@ -63,7 +63,7 @@ class Node(NamedTuple):
     config: Config
     max_watches: int
     machines: Machines | None
-    guard: Guard | None
+    guard: Guard
 
 
 class Route(NamedTuple):
@@ -424,15 +424,15 @@ TEMPLATES = {path.partition("{")[0]: path for _, path in map(str.split, CLIENT_R
 def client_routes(
     engine: EngineBase,
     config: Config,
-    max_watches: int = 1024,
-    runner: AsyncRunner | None = None,
-    admission: Admission | None = None,
+    max_watches: int,
+    runner: AsyncRunner | None,
+    admission: Admission,
 ) -> Table:
     """Return the routing table of the client port. `runner` enables /machines."""
     machines = None if runner is None else Machines(engine, runner)
-    node = Node(engine, config, max_watches, machines, admission.guard if admission else None)
-    if admission is not None and node.machines is not None:
-        admission.is_query = node.machines.is_query
+    node = Node(engine, config, max_watches, machines, admission.guard)
+    if machines is not None:
+        admission.is_query = machines.is_query
     table: dict[str, dict[str, Handler]] = {}
     for line, route in CLIENT_ROUTES.items():
         if route.handler and (handler := route.handler(node)):
@@ -445,18 +445,12 @@ def client_routes(
     return table
 
 
-def protected(
-    port: str, table: Table, admission: Admission | None
-) -> dict[str, dict[str, Handler]]:
+def protected(port: str, table: Table, admission: Admission) -> dict[str, dict[str, Handler]]:
     """Put each handler behind the rule of its route. Raise KeyError if it has none."""
-
-    def protect(rule: Rule, handler: Handler) -> Handler:
-        # On the health port, an operator must be able to inspect a node without a leader.
-        return handler if admission is None else admission.protect(rule, handler, port == HEALTH)
-
+    stale = port == HEALTH  # an operator must be able to inspect a node without a leader
     return {
         path: {
-            method: protect(RULES[port, f"{method} {path}"], handler)
+            method: admission.protect(RULES[port, f"{method} {path}"], handler, stale)
             for method, handler in methods.items()
         }
         for path, methods in table.items()

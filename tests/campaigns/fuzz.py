@@ -34,6 +34,7 @@ from dengine._core.store.txn_builder import build_txn, with_idempotency_key
 from dengine._server import gate
 from dengine._server.etcd.gateway import Gateway
 from dengine._server.etcd.messages import ENUMS, MESSAGES
+from dengine._server.http.admission import Admission
 from dengine._server.http.handler import Request, Response, with_problems
 from dengine._server.http.puts import Puts
 from dengine._server.http.txn import transact
@@ -194,7 +195,8 @@ async def puts(rng: random.Random, engine: Engine) -> bool:
     ]
     before = (await engine._pin()).revision
     request = Request("POST", "/puts", "", {}, body_of(rng, {"puts": group}))
-    response = await with_problems(Puts(engine, LIMITS, None), "bad_json")(request)
+    guard = Admission(engine, b"", required=False, eventual=False).guard
+    response = await with_problems(Puts(engine, LIMITS, guard), "bad_json")(request)
     assert response.status == 200 or (await engine._pin()).revision == before
     return await accepted(response)
 
@@ -242,7 +244,8 @@ async def etcd(rng: random.Random, engine: Engine) -> bool:
         tls=SimpleNamespace(certificate=""),
         etcd=Etcd(),
     )
-    gateway = Gateway(engine, node, config, 100)  # type: ignore[arg-type]
+    admission = Admission(engine, b"", required=False, eventual=False)
+    gateway = Gateway(engine, node, config, 100, admission)  # type: ignore[arg-type]
     kinds = {
         path: f"{call.message}Request"
         for path, call in gateway.calls.items()

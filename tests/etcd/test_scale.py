@@ -33,6 +33,7 @@ from dengine._server.service import set_client_timeouts
 from dengine.config._schema import Etcd, Limits
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.harness import WITHIN_S, Stream, b64, call, locks_of
+from tests.http.harness import open_admission
 from tests.support.cluster import eventually, request, shipped_with
 from tests.support.engines import run, until
 from tests.support.features import needs_inherited_keep_alive
@@ -50,7 +51,7 @@ class Port:
             tls=SimpleNamespace(certificate=""),
             etcd=Etcd(),
         )
-        self.gateway = gateways.Gateway(engine, node, config, 10)
+        self.gateway = gateways.Gateway(engine, node, config, 10, open_admission(engine))
 
     async def handle(self, path: str, body: bytes) -> Any:
         request = Request("POST", f"/v3/{path}", "", {}, body)

@@ -15,6 +15,7 @@ import uvloop
 from dengine import config
 from dengine._core.calls.engine import EngineBase
 from dengine._core.http.server import HttpServer
+from dengine._server.http.admission import Admission
 from dengine._server.http.handler import Handler
 from dengine._server.http.routes import Routes
 from dengine._server.route_table import client_routes
@@ -79,15 +80,21 @@ class Client:
             await asyncio.sleep(0)
 
 
+def open_admission(engine: EngineBase) -> Admission:
+    """Return the access control of a node that requires no token."""
+    return Admission(engine, b"", required=False, eventual=False)
+
+
 class Server:
     def __init__(self, **limits: Any) -> None:
         self.driver = FakeDriver()
         self.driver.put(b"a", b"one")
         self.gate = EngineBase()
         self.gate._attach(self.driver, asyncio.get_running_loop(), TIMEOUT_S, "eventual")
+        self.admission = open_admission(self.gate)
         # Tests can add their own handlers.
         self.table: dict[str, Mapping[str, Handler]] = {
-            **client_routes(self.gate, config.single("unused"))
+            **client_routes(self.gate, config.single("unused"), 1024, None, self.admission)
         }
         self.http = HttpServer(
             self.driver, find=Routes(self.table).find, **{"default_policy": 2, **limits}

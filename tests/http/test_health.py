@@ -112,6 +112,11 @@ class FakeNode:
         }
 
 
+def health_of(node: FakeNode, server: Server) -> Health:
+    settings = config.single("unused")
+    return Health(node, server.http, frozenset(), server.gate, server.admission, settings)
+
+
 async def connected(health: Health) -> Client:
     server_end, client_end = socket.socketpair()
     server_end.setblocking(False)
@@ -126,7 +131,7 @@ def test_admin_request_survives_a_half_close_and_its_connection_is_closed(
     monkeypatch.setattr(health_module, "TIMEOUT_MS", 50)
 
     async def test(server: Server) -> None:
-        health = Health(FakeNode(), server.http)
+        health = health_of(FakeNode(), server)
         for closes in (True, False):
             client = await connected(health)
             client.send(request(b"POST", b"/admin/transfer?to=7"))
@@ -142,7 +147,7 @@ def test_admin_request_survives_a_half_close_and_its_connection_is_closed(
 
 def test_idle_connections_do_not_block_health_checks() -> None:
     async def test(server: Server) -> None:
-        health = Health(FakeNode(), server.http)
+        health = health_of(FakeNode(), server)
         idle = [await connected(health) for _ in range(health_module.CONNECTIONS + 5)]
         checker = await connected(health)
         assert (await checker.fetch(get(b"/primary"))).status == 200
@@ -158,7 +163,7 @@ def test_check_during_close_gets_no_response() -> None:
     """A 503 would wrongly report the node as unhealthy."""
 
     async def test(server: Server) -> None:
-        health = Health(FakeNode(), server.http)
+        health = health_of(FakeNode(), server)
         health.close()
         client = await connected(health)
         client.send(get(b"/health"))
@@ -178,7 +183,7 @@ def test_connection_times_out_without_a_complete_request(
     monkeypatch.setattr(health_module, "TIMEOUT_MS", 80)
 
     async def test(server: Server) -> None:
-        health = Health(FakeNode(), server.http)
+        health = health_of(FakeNode(), server)
         client = await connected(health)
         client.send(sent)
         assert await client.read_to_end() == b""
@@ -196,7 +201,7 @@ def test_newest_snapshot_is_streamed(monkeypatch: pytest.MonkeyPatch, tmp_path: 
     monkeypatch.setattr(FakeNode, "newest_snapshot", lambda _: file.name)
 
     async def test(server: Server) -> None:
-        health = Health(FakeNode(), server.http)
+        health = health_of(FakeNode(), server)
         for method in (b"GET", b"HEAD"):
             client = await connected(health)
             response = await client.fetch(
@@ -229,7 +234,7 @@ def test_newest_snapshot_is_streamed(monkeypatch: pytest.MonkeyPatch, tmp_path: 
 )
 def test_both_ports_apply_the_same_origin_and_host_checks(data: bytes, code: str) -> None:
     async def test(server: Server) -> None:
-        health = Health(FakeNode(), server.http)
+        health = health_of(FakeNode(), server)
         checker = await connected(health)
         async with server.client() as client:
             assert (await client.fetch(data)).code == code
@@ -272,7 +277,7 @@ def test_routes() -> None:
     async def test(server: Server) -> None:
         node = FakeNode()
         server.http.requests()
-        health = Health(node, server.http)
+        health = health_of(node, server)
 
         async def fetch(data: bytes, *, no_body: bool = False) -> Any:
             client = await connected(health)

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from itertools import count
 from typing import Any, NamedTuple
+from unittest.mock import Mock
 from uuid import uuid4
 
 import pytest
@@ -197,7 +198,7 @@ def test_reference_lists_every_route() -> None:
 
 def test_handler_without_a_row_is_not_served() -> None:
     with pytest.raises(KeyError):
-        protected(HEALTH, {"/ready": {"DELETE": lambda _: Response()}}, None)
+        protected(HEALTH, {"/ready": {"DELETE": lambda _: Response()}}, Mock())
 
 
 def test_operation_without_a_row_is_denied(monkeypatch: pytest.MonkeyPatch) -> None:

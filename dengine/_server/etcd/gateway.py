@@ -76,7 +76,7 @@ class Gateway:
         node: Node,
         config: Config,
         max_watches: int,
-        admission: Admission | None = None,
+        admission: Admission,
     ) -> None:
         self.engine = engine
         self.admission = admission
@@ -137,7 +137,7 @@ class Gateway:
     async def handle(self, method: Method, request: Request) -> Response | Problem:
         try:
             caller = UNRESTRICTED
-            if self.admission is not None and request.caller is not UNRESTRICTED:
+            if request.caller is not UNRESTRICTED:
                 stale = not self.admission.guard.is_current and await is_serializable(request)
                 caller = await self.operations.admit(method, request, stale=stale)
             if method.kind is Kind.WATCH:

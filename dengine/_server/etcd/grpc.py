@@ -75,8 +75,7 @@ class Grpc:
         self.methods = {method.grpc_path.encode(): method for method in operations.methods}
         self.watches = Watches(operations, config.etcd.max_streams)
         self.server = Server(self.handle, config, max_connections)
-        if operations.admission is not None:
-            self.check_tokens(None)
+        self.check_tokens(None)
 
     async def handle(self, call: Call) -> None:
         stream = call.stream
@@ -232,7 +231,6 @@ class Grpc:
         )
 
     def current_caller(self, call: Call) -> Caller:
-        assert self.operations.admission is not None
         connection = call.connection
         if connection.certificate is None:
             connection.certificate = names_of(connection.transport)

@@ -93,11 +93,11 @@ class Operations:
     """The API of one node."""
 
     def __init__(
-        self, engine: EngineBase, node: Node, config: Config, admission: Admission | None = None
+        self, engine: EngineBase, node: Node, config: Config, admission: Admission
     ) -> None:
         self.engine = engine
         self.admission = admission
-        self.requires_token = admission is not None and admission.required
+        self.requires_token = admission.required
         self.cluster_id = int(node.status()["cluster_id"], 16)
         self.member_id = config.cluster.node_id
         self.slots = {name: Slots(count) for name, count in AT_ONCE.items()}
@@ -211,9 +211,7 @@ class Operations:
         """Return the caller if it meets the method's rule, or raise EtcdError, AccessError or
         UnavailableError. For `stale`, see `Admission.identify`."""
         rule = method.rule
-        if self.admission is None or rule.public:
-            return UNRESTRICTED
-        if not self.requires_token and request.current_caller() is UNRESTRICTED:
+        if rule.public or (not self.requires_token and request.current_caller() is UNRESTRICTED):
             return UNRESTRICTED
         caller = await self.admission.identify(request, rule, stale=stale)
         if caller is None:
@@ -229,7 +227,7 @@ class Operations:
         """Return the token for a login. It is the same as on the other ports, and never expires."""
         password = request.password
         token = password if "." in password else f"{request.name}.{password}"
-        if self.admission is None or (not self.requires_token and token_error(token.strip())):
+        if not self.requires_token and token_error(token.strip()):
             raise authentication_is_off()
         data = token.encode(errors="replace")
         # This node may not have applied the token yet, if the token is new or after a restart.

@@ -58,7 +58,7 @@ class EtcdPort(Collector):
         http_server: Callable[[Find], HttpServer],
         max_connections: int,
         max_watches: int,
-        admission: Admission | None,
+        admission: Admission,
         health: Health,
     ) -> None:
         gateway = Gateway(engine, node, config, max_watches, admission)

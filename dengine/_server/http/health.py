@@ -45,6 +45,7 @@ from dengine.errors import Error, OutcomeUnknownError, RequestError
 if TYPE_CHECKING:
     from dengine._model.node_status import AdminStatus, TlsStatus
     from dengine._node.node import Node
+    from dengine.config import Config
 
 REQUEST_BYTES = 8192  # limit for a whole request; health checks are much smaller
 CONNECTIONS = 128  # enough for a few checkers with one connection each
@@ -80,17 +81,16 @@ class Health:
         self,
         node: Node,
         http: HttpServer | None,
-        names: Set[str] = frozenset(),
-        engine: EngineBase | None = None,
-        admission: Admission | None = None,
-        audit: Audit | None = None,
-        cluster: str = "",
+        names: Set[str],
+        engine: EngineBase,
+        admission: Admission,
+        config: Config,
     ) -> None:
         self.node = node
-        self.cluster = cluster  # cluster name
-        self.engine = engine or EngineBase()  # for routes that write
-        self.audit = audit or Audit(0)
-        self.access_required = admission is not None and admission.required
+        self.cluster = config.cluster.name
+        self.engine = engine  # for routes that write
+        self.audit = Audit(config.cluster.node_id, config.access.audit_file)
+        self.access_required = admission.required
         self.metrics = Metrics(node, http)
         self.stopping = False  # if set, of the checks only /health returns 200
         self.page = Page(self.overview, lambda: self.stopping)
@@ -100,7 +100,7 @@ class Health:
         self.server = HttpServer(
             None,
             find=partial(find, Routes(table, Problem.NO_CHECK, admission, self.audited)),
-            guard=None if admission is None else admission.guard,
+            guard=admission.guard,
             single_request=True,
             names=names,
             max_connections=CONNECTIONS,

@@ -56,7 +56,7 @@ decode = msgspec.json.Decoder(PutGroup).decode
 class Puts:
     """Handler for POST /puts."""
 
-    def __init__(self, engine: EngineBase, limits: Limits, guard: Guard | None) -> None:
+    def __init__(self, engine: EngineBase, limits: Limits, guard: Guard) -> None:
         self.engine = engine
         self.limits = limits
         self.guard = guard
@@ -75,9 +75,7 @@ class Puts:
         if not all(map(KEY.fullmatch, [put.idempotency_key for put in puts])):
             raise RequestError("an idempotency_key must have 1 to 255 visible ASCII characters")
         # The caller would not wait for long, and so get an unknown outcome in place of a refusal.
-        may_be_revoked = request.caller is not UNRESTRICTED and not (
-            self.guard and self.guard.is_current
-        )
+        may_be_revoked = request.caller is not UNRESTRICTED and not self.guard.is_current
         if may_be_revoked or not can_propose(self.engine):
             return response_for(["PROPOSED_NOTHING"] * len(puts), echoed)
         refusals = [self.refusal(request.caller, put) for put in puts]
