@@ -12,7 +12,6 @@ import resource
 import signal
 import socket
 from collections.abc import Callable
-from functools import partial
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -27,7 +26,7 @@ from dengine._node.node import Node
 from dengine._node.served import mark_new
 from dengine._node.transport import Listener, listen
 from dengine._security.tls import identity_of
-from dengine._server.application import application_server, create_admission, http_server
+from dengine._server.application import application_server, create_admission
 from dengine._server.executor import Executor
 from dengine._server.gate import GC_THRESHOLDS
 from dengine._server.gate.memory import response_memory
@@ -233,10 +232,11 @@ class Service:
         self, application: socket.socket, health: socket.socket, *etcd: socket.socket
     ) -> None:
         """Serve until shutdown, then drain the connections. `etcd` is at most one socket."""
-        engine = create_engine(self.node, self.config)
-        remote = create_engine(self.node, self.config, can_fail_over=True)
-        limit = connection_limit(self.config.http.max_connections)
-        max_watches = watch_limit(self.config.watch.max_connections, limit)
+        node, config = self.node, self.config
+        engine = create_engine(node, config)
+        remote = create_engine(node, config, can_fail_over=True)
+        limit = connection_limit(config.http.max_connections)
+        max_watches = watch_limit(config.watch.max_connections, limit)
         if self.runner is not None:
             if self.runner.is_single:  # it must not accept a command unless it can run the log
                 replay = self.loop.create_task(self.runner.replay_in_worker(engine))
@@ -245,15 +245,15 @@ class Service:
                     return
                 replay.result()
             self.runner.start(engine)
-        admission = create_admission(remote, self.node, self.config)
-        self.node.driver.requests.value_bytes = self.config.limits.value_bytes
+        admission = create_admission(remote, node, config)
+        node.driver.requests.value_bytes = config.limits.value_bytes
         http = application_server(
-            self.config, remote, self.runner, admission, limit, max_watches, self.spans
+            config, remote, self.runner, admission, limit, max_watches, self.spans
         )
         servers: list[HttpServer | EtcdPort] = [http]
-        health_port = HealthPort(self.node, self.config, http, engine, admission)
+        health_port = HealthPort(node, config, http, engine, admission)
         export_response_memory(health_port)
-        set_client_timeouts(application, self.config.http.idle_timeout_ms)
+        set_client_timeouts(application, config.http.idle_timeout_ms)
         for each in etcd:  # a timeout would also end the watch of a client that is only slow
             set_client_timeouts(each, 0)
         listeners: list[Listener | SharedServer] = []
@@ -261,30 +261,22 @@ class Service:
             if shared := self.shared_server(engine, http):
                 listeners.append(shared)
                 await shared.listen()
-            listeners.append(await listen(application, http, self.node.identity, backlog=BACKLOG))
+            listeners.append(await listen(application, http, node.identity, backlog=BACKLOG))
             await health_port.listen(health)
             for each in etcd:
                 from dengine._server.etcd import port  # rarely needed
 
-                servers.append(
-                    port.EtcdPort(
-                        remote,
-                        self.node,
-                        self.config,
-                        partial(http_server, self.config, limit, guard=admission.guard),
-                        limit,
-                        max_watches,
-                        admission,
-                        health_port.health,
-                    )
+                etcd_port = port.EtcdPort(
+                    remote, node, config, limit, max_watches, admission, health_port.health
                 )
+                servers.append(etcd_port)
                 listeners.append(
-                    await listen(each, servers[-1], self.node.identity, backlog=BACKLOG, http2=True)
+                    await listen(each, etcd_port, node.identity, backlog=BACKLOG, http2=True)
                 )
                 logger.info("serving the etcd API on port %d", each.getsockname()[1])
             self.announce_ports(application, health)
-            await wait_first(self.node.failed, self.stop)
-            if not self.node.failed.done():
+            await wait_first(node.failed, self.stop)
+            if not node.failed.done():
                 await self.drain(health_port, listeners, servers)
         finally:
             for listener in listeners:
@@ -292,8 +284,8 @@ class Service:
             for server in servers:
                 server.close()
             health_port.close()
-        if self.node.failed.done():
-            self.node.failed.result()
+        if node.failed.done():
+            node.failed.result()
 
     async def drain(
         self,

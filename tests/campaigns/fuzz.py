@@ -34,6 +34,7 @@ from dengine._core.store.txn_builder import build_txn, with_idempotency_key
 from dengine._server import gate
 from dengine._server.etcd.gateway import Gateway
 from dengine._server.etcd.messages import ENUMS, MESSAGES
+from dengine._server.etcd.operations import Operations
 from dengine._server.http.admission import Admission
 from dengine._server.http.handler import Request, Response, with_problems
 from dengine._server.http.puts import Puts
@@ -245,7 +246,7 @@ async def etcd(rng: random.Random, engine: Engine) -> bool:
         etcd=Etcd(),
     )
     admission = Admission(engine, b"", required=False, eventual=False)
-    gateway = Gateway(engine, node, config, 100, admission)  # type: ignore[arg-type]
+    gateway = Gateway(Operations(engine, node, config, admission), 100)  # type: ignore[arg-type]
     kinds = {
         path: f"{call.message}Request"
         for path, call in gateway.calls.items()

@@ -28,6 +28,7 @@ from dengine._server.etcd.cluster import Members
 from dengine._server.etcd.errors import EtcdError
 from dengine._server.etcd.json_encoding import decode_message
 from dengine._server.etcd.kv import check
+from dengine._server.etcd.operations import Operations
 from dengine._server.http.handler import INLINE_BYTES, Request
 from dengine._server.service import set_client_timeouts
 from dengine.config._schema import Etcd, Limits
@@ -51,7 +52,9 @@ class Port:
             tls=SimpleNamespace(certificate=""),
             etcd=Etcd(),
         )
-        self.gateway = gateways.Gateway(engine, node, config, 10, open_admission(engine))
+        self.gateway = gateways.Gateway(
+            Operations(engine, node, config, open_admission(engine)), 10
+        )
 
     async def handle(self, path: str, body: bytes) -> Any:
         request = Request("POST", f"/v3/{path}", "", {}, body)

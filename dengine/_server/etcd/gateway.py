@@ -38,14 +38,10 @@ from dengine._server.route_table import ETCD, protected
 from dengine.errors import ClosedError, Error
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
     from dengine._core.http.server import ResponseWriter
-    from dengine._node.node import Node
     from dengine._server.etcd.messages import ResponseFields, WatchRequest
-    from dengine._server.http.admission import Admission
     from dengine._server.http.handler import Handler
-    from dengine._server.http.routes import Respond
-    from dengine.config import Config
+    from dengine._server.http.routes import Respond, Table
 
 T = TypeVar("T")
 TEXT = "text/plain; charset=utf-8"
@@ -70,23 +66,14 @@ STATUS = {
 class Gateway:
     """Finds request handlers for the etcd port's HttpServer."""
 
-    def __init__(
-        self,
-        engine: EngineBase,
-        node: Node,
-        config: Config,
-        max_watches: int,
-        admission: Admission,
-    ) -> None:
-        self.engine = engine
-        self.admission = admission
-        self.operations = Operations(engine, node, config, admission)
-        self.watches = Watches(self.operations, max_watches)
-        self.calls = {method.json_path: method for method in self.operations.methods}
+    def __init__(self, operations: Operations, max_watches: int) -> None:
+        self.engine = operations.engine
+        self.operations = operations
+        self.watches = Watches(operations, max_watches)
+        self.calls = {method.json_path: method for method in operations.methods}
         self.calls |= {f"kv/{path}": self.calls[path] for path in ALSO_UNDER_KV}
-        self.pages = protected(
-            ETCD, {"/version": {"GET": self.version}, "/health": {"GET": self.health}}, admission
-        )
+        pages: Table = {"/version": {"GET": self.version}, "/health": {"GET": self.health}}
+        self.pages = protected(ETCD, pages, operations.admission)
         self.blocking = tuple(
             f"/{path}" for path, method in self.calls.items() if method.kind is Kind.BLOCKING
         )
@@ -138,7 +125,8 @@ class Gateway:
         try:
             caller = UNRESTRICTED
             if request.caller is not UNRESTRICTED:
-                stale = not self.admission.guard.is_current and await is_serializable(request)
+                is_current = self.operations.admission.guard.is_current
+                stale = not is_current and await is_serializable(request)
                 caller = await self.operations.admit(method, request, stale=stale)
             if method.kind is Kind.WATCH:
                 return await self.watch(request, caller)

@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
@@ -14,12 +14,14 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from dengine._core.calls import history
+from dengine._server.application import http_server
 from dengine._server.etcd.deletions import Recorder
 from dengine._server.etcd.errors import CODE_NAMES
 from dengine._server.etcd.gateway import Gateway, translate_problem
 from dengine._server.etcd.native import (
     current_revision,
 )
+from dengine._server.etcd.operations import Operations
 from dengine._server.gate.incidents import address_of
 from dengine._server.http.routes import Routes
 from dengine._server.route_table import HEALTH, protected
@@ -28,12 +30,10 @@ from dengine.config._schema import HISTORY_BYTES
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
-    from dengine._core.http.server import HttpServer
     from dengine._node.node import Node
     from dengine._server.etcd.connections import Server
     from dengine._server.http.admission import Admission
     from dengine._server.http.health import Health
-    from dengine._server.http.routes import Find
     from dengine.config import Config
 
 PREFACE = b"PRI "  # how HTTP/2 begins; no HTTP/1.1 request does
@@ -48,26 +48,29 @@ logger = logging.getLogger("dengine.server")
 
 
 class EtcdPort(Collector):
-    """The port's protocol factory. `http_server` builds an HttpServer from a `find` function."""
+    """The port's protocol factory."""
 
     def __init__(
         self,
         engine: EngineBase,
         node: Node,
         config: Config,
-        http_server: Callable[[Find], HttpServer],
         max_connections: int,
         max_watches: int,
         admission: Admission,
         health: Health,
     ) -> None:
-        gateway = Gateway(engine, node, config, max_watches, admission)
+        operations = Operations(engine, node, config, admission)
+        gateway = Gateway(operations, max_watches)
         self.engine = engine
         metrics = Routes(protected(HEALTH, {"/metrics": health.routes()["/metrics"]}, admission))
         self.http = http_server(
+            config,
+            max_connections,
             lambda method, target, fields: (
                 metrics if target.partition(b"?")[0] == b"/metrics" else gateway
-            ).find(method, target, fields)
+            ).find(method, target, fields),
+            guard=admission.guard,
         )
         self.http.translate = translate_problem
         self.grpc: Server | None = None
@@ -75,7 +78,7 @@ class EtcdPort(Collector):
             from dengine._server.etcd.grpc import Grpc
 
             self.grpc = Grpc(
-                gateway.operations,
+                operations,
                 config,
                 max_connections,
                 self.http,
@@ -83,9 +86,7 @@ class EtcdPort(Collector):
             ).server
         if self.grpc is None:
             logger.warning("the etcd port serves only JSON: %s", NO_GRPC)
-        self.recorder = (
-            Recorder(gateway.operations.deletions, node) if (config.watch.history_bytes) else None
-        )
+        self.recorder = Recorder(operations.deletions, node) if config.watch.history_bytes else None
         self.limiter = LogRateLimiter()
         health.metrics.registry.register(self)
         if config.etcd.history_ms:
