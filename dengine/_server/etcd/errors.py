@@ -21,22 +21,25 @@ from dengine.errors import (
 CANCELLED, UNKNOWN, INVALID, DEADLINE, NOT_FOUND = 1, 2, 3, 4, 5
 DENIED, EXHAUSTED, PRECONDITION = 7, 8, 9
 OUT_OF_RANGE, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, UNAUTHENTICATED = 11, 12, 13, 14, 16
-CODE_NAMES = {
-    0: "OK",
-    CANCELLED: "Canceled",
-    UNKNOWN: "Unknown",
-    INVALID: "InvalidArgument",
-    DEADLINE: "DeadlineExceeded",
-    NOT_FOUND: "NotFound",
-    DENIED: "PermissionDenied",
-    EXHAUSTED: "ResourceExhausted",
-    PRECONDITION: "FailedPrecondition",
-    OUT_OF_RANGE: "OutOfRange",
-    UNIMPLEMENTED: "Unimplemented",
-    INTERNAL: "Internal",
-    UNAVAILABLE: "Unavailable",
-    UNAUTHENTICATED: "Unauthenticated",
+# The name of each code, and its HTTP status in the JSON gateway.
+CODES = {
+    0: ("OK", 200),
+    CANCELLED: ("Canceled", 408),
+    UNKNOWN: ("Unknown", 500),
+    INVALID: ("InvalidArgument", 400),
+    DEADLINE: ("DeadlineExceeded", 504),
+    NOT_FOUND: ("NotFound", 404),
+    DENIED: ("PermissionDenied", 403),
+    EXHAUSTED: ("ResourceExhausted", 429),
+    PRECONDITION: ("FailedPrecondition", 400),
+    OUT_OF_RANGE: ("OutOfRange", 400),
+    UNIMPLEMENTED: ("Unimplemented", 501),
+    INTERNAL: ("Internal", 500),
+    UNAVAILABLE: ("Unavailable", 503),
+    UNAUTHENTICATED: ("Unauthenticated", 401),
 }
+CODE_NAMES = {code: name for code, (name, _) in CODES.items()}
+HTTP_STATUS = {code: status for code, (_, status) in CODES.items()}
 
 logger = logging.getLogger("dengine.http")
 

@@ -17,7 +17,7 @@ from dengine._core.http.response import Problem
 from dengine._server import gate
 from dengine._server.etcd import errors, operations
 from dengine._server.etcd.cluster import CLUSTER, SERVER
-from dengine._server.etcd.errors import EtcdError, to_etcd_error
+from dengine._server.etcd.errors import HTTP_STATUS, EtcdError, to_etcd_error
 from dengine._server.etcd.json_encoding import (
     decode_message,
     encode_message,
@@ -48,19 +48,6 @@ TEXT = "text/plain; charset=utf-8"
 VERSIONS = ("/v3/", "/v3beta/")
 MAX_DOCUMENTS = 1000  # JSON documents read from one body
 ALSO_UNDER_KV = ("lease/revoke", "lease/timetolive", "lease/leases")
-STATUS = {
-    errors.UNKNOWN: 500,
-    errors.INVALID: 400,
-    errors.NOT_FOUND: 404,
-    errors.DENIED: 403,
-    errors.EXHAUSTED: 429,
-    errors.PRECONDITION: 400,
-    errors.OUT_OF_RANGE: 400,
-    errors.UNIMPLEMENTED: 501,
-    errors.INTERNAL: 500,
-    errors.UNAVAILABLE: 503,
-    errors.UNAUTHENTICATED: 401,
-}
 
 
 class Gateway:
@@ -276,7 +263,7 @@ def stream(
             return
         except (EtcdError, Error) as error:
             failure = to_etcd_error(error)
-            status = HTTPStatus(STATUS[failure.code])
+            status = HTTPStatus(HTTP_STATUS[failure.code])
             yield (
                 msgspec.json.encode(
                     {
@@ -302,7 +289,7 @@ def plain(text: str, status: int) -> Callable[[Request], Response]:
 
 def error_response(error: EtcdError) -> Response:
     incidents.note_refusal(error.limit)
-    return Response(error_body(error), status=STATUS[error.code], code=f"etcd_{error.code}")
+    return Response(error_body(error), status=HTTP_STATUS[error.code], code=f"etcd_{error.code}")
 
 
 def error_body(error: EtcdError) -> bytes:
@@ -321,4 +308,4 @@ def translate_problem(status: int, detail: str) -> tuple[int, bytes]:
     }.get(status, errors.INVALID)
     what = "request is too large: " if status == 413 else ""
     message = f"etcdserver: {what}{detail[:1].lower()}{detail[1:]}"
-    return STATUS[code], error_body(EtcdError(code, message))
+    return HTTP_STATUS[code], error_body(EtcdError(code, message))
