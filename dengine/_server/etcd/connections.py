@@ -18,6 +18,7 @@ import termios
 from collections import defaultdict, deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from string import punctuation
 from typing import TYPE_CHECKING, Any, cast
@@ -61,42 +62,25 @@ UNITS_S = {b"H": 3600, b"M": 60, b"S": 1, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 logger = logging.getLogger("dengine.http")
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Call:
     """One call, as its handler sees it."""
 
-    __slots__ = (
-        "caller",
-        "connection",
-        "endless",
-        "finished",
-        "held",
-        "method",
-        "on_change",
-        "receiving",
-        "sent",
-        "server",
-        "stalled",
-        "stream",
-        "task",
-        "timer",
-        "waiter",
-    )
-
-    def __init__(self, connection: Connection, stream: Stream) -> None:
-        self.connection = connection
-        self.server = connection.server
-        self.stream = stream
-        self.task: Task | None = None
-        self.timer: asyncio.TimerHandle | None = None  # for the client's deadline
-        self.finished = False
-        self.endless = False
-        self.method = "unknown"  # for metrics; set by the handler, like the next two
-        self.caller: Caller | None = None
-        self.on_change: Callable[[], None] | None = None
-        self.waiter: asyncio.Future[None] | None = None
-        self.held = 0  # bytes of the decoded request, in usage.received
-        self.receiving = 0  # the sweep since which a request is incomplete
-        self.stalled = self.sent = 0  # sweeps for which `stream.sent` stayed at `sent`
+    server: Server
+    connection: Connection
+    stream: Stream
+    task: Task | None = None
+    timer: asyncio.TimerHandle | None = None  # for the client's deadline
+    finished: bool = False
+    endless: bool = False
+    method: str = "unknown"  # for metrics; set by the handler, like the next two
+    caller: Caller | None = None
+    on_change: Callable[[], None] | None = None
+    waiter: asyncio.Future[None] | None = None
+    held: int = 0  # bytes of the decoded request, in usage.received
+    receiving: int = 0  # the sweep since which a request is incomplete
+    stalled: int = 0  # sweeps for which `stream.sent` stayed at `sent`
+    sent: int = 0
 
     def origin(self) -> incidents.Origin:
         token = "" if self.caller is None else self.caller.name
@@ -347,7 +331,7 @@ class Connection(asyncio.Protocol):
         for stream in self.session.changes():
             call = stream.call
             if call is None and not stream.closed:
-                call = stream.call = Call(self, stream)
+                call = stream.call = Call(server, self, stream)
                 self.calls.add(call)
                 server.calls += 1
                 if server.drained is not None:
