@@ -90,20 +90,6 @@ def describe(_: Request) -> Response:
     return Response(description())
 
 
-STRUCTS = (
-    Post,
-    PutGroup,
-    PutResults,
-    LeaseInfo,
-    LeasePage,
-    Renewal,
-    Revocation,
-    NodeLimits,
-    NodeRole,
-    Holder,
-    QueuePosition,
-    Waiter,
-)
 WAIT = {"type": "number", "minimum": 0, "description": "Seconds, below the request timeout."}
 HOLDER = TEXT | {"description": "The value of the lock's key. Defaults to the caller's address."}
 TO_RELEASE = "To release a lock, revoke its lease with DELETE /leases/ID."
@@ -170,7 +156,7 @@ CLIENT_ROUTES = {
         "Write a key and value given as JSON",
         "The revision of the write.",
         {JSON: WRITTEN},
-        body={JSON: ref("Post")},
+        body={JSON: Post},
         errors=[412, 415, 423],
         needs=WRITE,
     ),
@@ -196,8 +182,8 @@ CLIENT_ROUTES = {
         "putKeys",
         "Make a first attempt at several independent puts",
         "The outcome of each. Retry a failed one with `PUT /kv/{key}` and its Idempotency-Key.",
-        {JSON: ref("PutResults")},
-        body={JSON: ref("PutGroup")},
+        {JSON: PutResults},
+        body={JSON: PutGroup},
         idempotency_key=False,
         needs=WRITE,
         handler=lambda node: with_problems(
@@ -208,7 +194,7 @@ CLIENT_ROUTES = {
         "listLeases",
         "List leases",
         "A page of leases.",
-        {JSON: ref("LeasePage")},
+        {JSON: LeasePage},
         ["start", "limit", "consistency"],
         overrides={"start": (NUMBER, "The lowest lease ID to return.")},
         needs=READ_ALL,
@@ -218,7 +204,7 @@ CLIENT_ROUTES = {
         "grantLease",
         "Grant a lease with a TTL in seconds",
         "The new lease.",
-        {JSON: ref("LeaseInfo")},
+        {JSON: LeaseInfo},
         body={
             JSON: fields("ttl", closed=True, ttl={"type": "number", "minimum": 1, "maximum": 1e9})
         },
@@ -229,7 +215,7 @@ CLIENT_ROUTES = {
         "renewLeases",
         "Renew leases",
         "How many were renewed, and which are gone.",
-        {JSON: ref("Renewal")},
+        {JSON: Renewal},
         body={JSON: fields("ids", closed=True, ids=array(LEASE))},
         idempotency_key=False,
         needs=WRITE,
@@ -239,7 +225,7 @@ CLIENT_ROUTES = {
         "getLease",
         "Read a lease",
         "The lease and its keys.",
-        {JSON: ref("LeaseInfo")},
+        {JSON: LeaseInfo},
         ["consistency"],
         not_found="The lease does not exist.",
         needs=READ,
@@ -249,7 +235,7 @@ CLIENT_ROUTES = {
         "revokeLease",
         "Revoke a lease and delete its keys",
         "Whether the lease existed.",
-        {JSON: ref("Revocation")},
+        {JSON: Revocation},
         needs=WRITE,
         handler=on_leases(Leases.revoke),
     ),
@@ -278,7 +264,7 @@ CLIENT_ROUTES = {
         "getLimits",
         "Read this node's size limits",
         "The limits, the cluster version and the default read consistency.",
-        {JSON: ref("NodeLimits")},
+        {JSON: NodeLimits},
         needs=ANY_TOKEN,
         handler=lambda node: partial(node_limits, node.engine, node.config),
     ),
@@ -286,7 +272,7 @@ CLIENT_ROUTES = {
         "getLeader",
         "Ask whether this node is the leader",
         "The node's ID and role, and its leader.",
-        {JSON: ref("NodeRole")},
+        {JSON: NodeRole},
         needs=ANY_TOKEN,
         handler=lambda node: partial(role, node.engine, node.config),
     ),
@@ -294,7 +280,7 @@ CLIENT_ROUTES = {
         "acquireLock",
         "Take a lock, which is held until its lease ends",
         "The fencing token.",
-        {JSON: ref("Holder")},
+        {JSON: Holder},
         body={JSON: fields("lease", closed=True, lease=LEASE, wait=WAIT, holder=HOLDER)},
         not_found="The lease does not exist.",
         conflict="The lock is held. The lease keeps its place in the queue.",
@@ -307,7 +293,7 @@ CLIENT_ROUTES = {
         "addWaiter",
         "Join a lock's queue with a new lease",
         "The waiter's fencing token, and whether it holds the lock.",
-        {JSON: ref("Waiter")},
+        {JSON: Waiter},
         ["key", "ttl"],
         {BYTES: TEXT},
         optional_body=True,
@@ -323,7 +309,7 @@ CLIENT_ROUTES = {
         "getWaiter",
         "Read a waiter's position in a lock's queue",
         "Whether it is queued, and behind which key.",
-        {JSON: ref("QueuePosition")},
+        {JSON: QueuePosition},
         ["key", "token"],
         overrides={
             "key": (TEXT, "The waiter's key, `NAME/lock@ID`."),
@@ -465,4 +451,4 @@ def template_of(path: str) -> str:
 @cache
 def description() -> bytes:
     """Return the OpenAPI document of the client port."""
-    return document(CLIENT_ROUTES, STRUCTS)
+    return document(CLIENT_ROUTES)

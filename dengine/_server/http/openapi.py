@@ -22,6 +22,7 @@ from dengine._model.outcomes import OUTCOMES
 from dengine.version import VERSION
 
 Spec = dict[str, object]
+Content = Mapping[str, Spec | type]  # a schema or a msgspec struct, by content type
 JSON, BYTES, PROBLEM = "application/json", "application/octet-stream", "application/problem+json"
 REF = "#/components/schemas/{name}"
 ANY_REQUEST = (400, 401, 403, 405, 408, 413, 414, 431)  # statuses below 500 that all routes share
@@ -237,14 +238,14 @@ PARAMETERS: dict[str, tuple[Spec, str]] = {
 
 @dataclass(frozen=True)
 class Operation:
-    """One method on one path. Bodies map content types to schemas."""
+    """One method on one path."""
 
     name: str
     summary: str
     returns: str  # description of the 200 response
-    response: Mapping[str, Spec]
+    response: Content
     query: Sequence[str] = ()
-    body: Mapping[str, Spec] = field(default_factory=dict)
+    body: Content = field(default_factory=dict)
     optional_body: bool = False
     errors: Sequence[int] = ()  # in addition to those implied by the other fields
     not_found: str = ""  # description of the 404 response
@@ -254,12 +255,15 @@ class Operation:
     overrides: Mapping[str, tuple[Spec, str]] = field(default_factory=dict)
 
 
-def document(operations: Mapping[str, Operation], types: Sequence[type]) -> bytes:
-    """Return the OpenAPI 3.1 document for operations by route, and the structs that they name."""
+def document(operations: Mapping[str, Operation]) -> bytes:
+    """Return the OpenAPI 3.1 document for operations by route."""
     paths: dict[str, Spec] = {}
+    types: list[type] = []
     for route, operation in operations.items():
         method, path = route.split()
         paths.setdefault(path, {})[method.lower()] = render(route, operation)
+        schemas = *operation.body.values(), *operation.response.values()
+        types += (each for each in schemas if isinstance(each, type))
     _, structs = msgspec.json.schema_components(types, ref_template=REF)
     for struct in structs.values():
         struct["properties"] = {name: portable(each) for name, each in struct["properties"].items()}
@@ -338,8 +342,13 @@ def parameter(name: str, location: str, schema: Spec, description: str) -> Spec:
     }
 
 
-def content(schemas: Mapping[str, Spec]) -> Spec:
-    return {"content": {kind: {"schema": schema} for kind, schema in schemas.items()}}
+def content(schemas: Content) -> Spec:
+    return {
+        "content": {
+            kind: {"schema": ref(schema.__name__) if isinstance(schema, type) else schema}
+            for kind, schema in schemas.items()
+        }
+    }
 
 
 def error_codes(is_write: bool, *extra: int) -> dict[int, str]:
