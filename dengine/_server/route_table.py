@@ -139,7 +139,7 @@ CLIENT_ROUTES = {
         },
         ranges.PARAMETERS,
         needs=READ,
-        handler=lambda node: ranges.Ranges(node.engine),
+        handler=lambda node: partial(ranges.get_range, node.engine),
     ),
     "DELETE /kv": ClientRoute(
         "deleteRange",

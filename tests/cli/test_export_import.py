@@ -441,8 +441,7 @@ def test_export_lasts_until_its_old_values_hold_up_writes(
     db: library.Client, tmp_path: Path, file: Path
 ) -> None:
     cluster = Cluster(tmp_path, 1, settings={"limits.memory_bytes": 200 * MIB})
-    check_s = "import dengine._server.http.ranges as r; r.Ranges.__init__.__defaults__"
-    cluster.prelude = f"{check_s} = 0.001,"
+    cluster.prelude = "import dengine._server.http.ranges as r; r.PIN_S = 0.001"
     with cluster, library.Client(url(cluster)) as client:
         endpoint = "--endpoint", url(cluster)
         fill(file, *endpoint)

@@ -291,11 +291,14 @@ def report_deletes(*, memory_full: bool, each_time: int) -> None:
 
 
 @pytest.mark.parametrize(("memory_full", "deleted"), [(False, 1 << 30), (True, 0)])
-def test_stream_has_no_time_limit(memory_full: bool, deleted: int) -> None:
+def test_stream_has_no_time_limit(
+    memory_full: bool, deleted: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ranges, "PIN_S", 0)
+
     async def test(server: Server) -> None:
         for i in range(3000):
             server.driver.put(b"%05d" % i, b"v" * 100)
-        server.table["/kv"] = {"GET": ranges.Ranges(server.gate, pin_s=0)}
         report_deletes(memory_full=memory_full, each_time=deleted)
         async with server.client() as client:
             *items, last = await lines(client, b"/kv?end=9")
@@ -304,14 +307,14 @@ def test_stream_has_no_time_limit(memory_full: bool, deleted: int) -> None:
     serving(test)
 
 
-def test_stream_releases_old_values_if_memory_is_full() -> None:
+def test_stream_releases_old_values_if_memory_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slow reader gets the key to resume from, and misses nothing."""
+    monkeypatch.setattr(ranges, "PIN_S", 0)
 
     async def test(server: Server) -> None:
         keys = [b"%05d" % i for i in range(6000)]
         for key in keys:
             server.driver.put(key, b"v" * 100)
-        server.table["/kv"] = {"GET": ranges.Ranges(server.gate, pin_s=0)}
         report_deletes(memory_full=True, each_time=1 << 30)
         found, parts, start = [], 0, "0"
         while start:

@@ -60,69 +60,62 @@ class RangeQuery(msgspec.Struct, frozen=True):
     consistency: Consistency | None  # None for the node's default
 
 
-class Ranges:
-    """Handler for GET /kv. Tests override `pin_s`."""
+async def get_range(engine: EngineBase, request: Request) -> Response | Problem:
+    """Serve GET /kv."""
 
-    def __init__(self, engine: EngineBase, pin_s: float = PIN_S) -> None:
-        self.engine = engine
-        self.pin_s = pin_s
+    def scan_of(pin: Pin) -> Scan[object]:
+        part = KEYS if query.keys or query.count else PAIRS
+        return pin.scan(prefix, start, end, limit=query.limit, reverse=query.reverse, part=part)
 
-    async def __call__(self, request: Request) -> Response | Problem:
-        def scan_of(pin: Pin) -> Scan[object]:
-            part = KEYS if query.keys or query.count else PAIRS
-            return pin.scan(prefix, start, end, limit=query.limit, reverse=query.reverse, part=part)
+    try:
+        query = parse_query(request)
+        prefix, start, end = query.prefix, query.start, query.end
+        authorize(request.caller, "items", None, prefix, start, end)
+        pin, scan = await gate.scan(engine, query.consistency, scan_of)
+    except Error as error:
+        return problem_of(error)
+    export = None
+    if query.export:  # writes may have been applied since that pin was taken
+        pin, export = engine._driver.core.kv.pin(), Export(engine._driver)
+        scan = scan_of(pin)
+    headers = {"Vary": "Accept", "Dengine-Revision": str(pin.revision)}
+    if query.count:
+        body = await count_response(query, pin)
+        return Response(body, headers=headers)
+    if not query.lines:
+        body = listing.page(scan, MAX_PAGE_ITEMS, PAGE_BYTES, pin.revision)
+        return Response(body, headers=headers)
+    # A buffering proxy would hide how fast the client reads.
+    headers["X-Accel-Buffering"] = "no"
+    first = listing.lines(scan, MAX_PAGE_ITEMS, PIECE, export)
+    if scan.ended and len(body := first + summary(scan, pin.revision) + b"\n") <= BUFFERED_BYTES:
+        return Response(body, LINES, headers=headers)
+    require_room()
+    return Response(stream([first], scan, pin.revision, export), LINES, headers=headers)
 
-        try:
-            query = parse_query(request)
-            prefix, start, end = query.prefix, query.start, query.end
-            authorize(request.caller, "items", None, prefix, start, end)
-            pin, scan = await gate.scan(self.engine, query.consistency, scan_of)
-        except Error as error:
-            return problem_of(error)
-        export = None
-        if query.export:  # writes may have been applied since that pin was taken
-            pin, export = self.engine._driver.core.kv.pin(), Export(self.engine._driver)
-            scan = scan_of(pin)
-        headers = {"Vary": "Accept", "Dengine-Revision": str(pin.revision)}
-        if query.count:
-            body = await count_response(query, pin)
-            return Response(body, headers=headers)
-        if not query.lines:
-            body = listing.page(scan, MAX_PAGE_ITEMS, PAGE_BYTES, pin.revision)
-            return Response(body, headers=headers)
-        # A buffering proxy would hide how fast the client reads.
-        headers["X-Accel-Buffering"] = "no"
-        first = listing.lines(scan, MAX_PAGE_ITEMS, PIECE, export)
-        if (
-            scan.ended
-            and len(body := first + summary(scan, pin.revision) + b"\n") <= BUFFERED_BYTES
-        ):
-            return Response(body, LINES, headers=headers)
-        require_room()
-        return Response(self.stream([first], scan, pin.revision, export), LINES, headers=headers)
 
-    async def stream(
-        self, first: list[bytes], scan: Scan[object], revision: int, export: Export | None
-    ) -> AsyncGenerator[bytes, None]:
-        """Yield one line per item, then a last line with the revision and the next key, if any."""
-        pinned = PinnedScan(scan, self.pin_s, export)
-        try:
-            yield first.pop()  # in a list, so that it is freed once it is written
-            while not (scan.ended or pinned.released):
-                yield listing.lines(scan, MAX_PAGE_ITEMS, PIECE, export)
-            pinned.end()
-            last = {"revision": revision, **text_of("next", pinned.rest)}
-            if pinned.ended_early:
-                last |= {
-                    "code": "too_slow",
-                    "detail": (
-                        "The read exceeded this node's memory for old revisions. The items so far "
-                        "are complete. Continue from `next`, which will read a newer revision."
-                    ),
-                }
-            yield msgspec.json.encode(last) + b"\n"
-        finally:
-            pinned.end()
+async def stream(
+    first: list[bytes], scan: Scan[object], revision: int, export: Export | None
+) -> AsyncGenerator[bytes, None]:
+    """Yield one line per item, then a last line with the revision and the next key, if any."""
+    pinned = PinnedScan(scan, PIN_S, export)
+    try:
+        yield first.pop()  # in a list, so that it is freed once it is written
+        while not (scan.ended or pinned.released):
+            yield listing.lines(scan, MAX_PAGE_ITEMS, PIECE, export)
+        pinned.end()
+        last = {"revision": revision, **text_of("next", pinned.rest)}
+        if pinned.ended_early:
+            last |= {
+                "code": "too_slow",
+                "detail": (
+                    "The read exceeded this node's memory for old revisions. The items so far "
+                    "are complete. Continue from `next`, which will read a newer revision."
+                ),
+            }
+        yield msgspec.json.encode(last) + b"\n"
+    finally:
+        pinned.end()
 
 
 class PinnedScan:
