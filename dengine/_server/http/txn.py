@@ -111,9 +111,7 @@ async def delete_range(engine: EngineBase, request: Request) -> Response:
     counts: list[int] = []  # of the keys that they deleted
 
     async def delete(count: int) -> int:
-        command = build_delete_range(
-            fields.get("prefix"), fields.get("start"), data.get("end"), count
-        )
+        command = build_delete_range(prefix or None, start or None, end, count)
         started = monotonic()
         result = await commit(engine, request, command, len(revisions))
         revisions.append(result.revision)
@@ -125,16 +123,11 @@ async def delete_range(engine: EngineBase, request: Request) -> Response:
 
     try:
         check_conditions(request, "use POST /txn to delete a range conditionally")
-        data = request.raw_parameters(*BOUNDS)
-        fields = {name: value for name, value in data.items() if value}
-        authorize(
-            request.caller,
-            "delete_range",
-            prefix=fields.get("prefix", b""),
-            start=fields.get("start", b""),
-            end=fields.get("end", b""),
-        )
-        deleted = await delete_in_chunks(delete, number("limit", fields, 10**18))
+        given = request.raw_parameters(*BOUNDS)
+        prefix, start, end = given.get("prefix", b""), given.get("start", b""), given.get("end")
+        authorize(request.caller, "delete_range", None, prefix, start, end)
+        limit = number("limit", given, 10**18) if given.get("limit") else None
+        deleted = await delete_in_chunks(delete, limit)
     except Error as error:
         return error_response(error, "bad_query")
     finally:  # also if the client has not waited for the end

@@ -72,14 +72,6 @@ class WatchHandler:
             )
         try:
             query = parse_query(request)
-            authorize(
-                request.caller,
-                "watch",
-                query["key"],
-                query["prefix"] or b"",
-                query["start"] or b"",
-                query["end"],
-            )
             watchers = self.engine._driver.core.watchers
             if watchers.count >= self.limit and watchers.count_native() >= self.limit:
                 return Problem.TOO_MANY_WATCHES
@@ -212,8 +204,8 @@ class Heartbeats:
 
 # ---------------------------------------------------------------------------------- the query
 def parse_query(request: Request) -> WatchQuery:
-    """Parse the query, or raise RequestError. Empty parameters are ignored, as in GET /kv, but
-    an empty key does not select all keys."""
+    """Validate and authorize the query. Empty parameters are ignored, as in GET /kv, but an empty
+    key does not select all keys."""
     given = request.raw_parameters(*PARAMETERS)
     fields = {name: value for name, value in given.items() if value}
     fields |= dict.fromkeys({"previous"} & {*request.query.split("&")}, b"1")
@@ -231,6 +223,6 @@ def parse_query(request: Request) -> WatchQuery:
                 "revision; send the ID of the last event, or omit the header"
             )
         since = int(last)
-    return WatchQuery(
-        key=key, prefix=prefix, start=start, end=end, since=since, previous=flag("previous", fields)
-    )
+    previous = flag("previous", fields)
+    authorize(request.caller, "watch", key, prefix or b"", start or b"", end)
+    return WatchQuery(key=key, prefix=prefix, start=start, end=end, since=since, previous=previous)
