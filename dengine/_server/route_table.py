@@ -18,11 +18,10 @@ from dengine._core.http.response import Problem
 from dengine._server.http import ranges, txn, watch
 from dengine._server.http.admission import ANY_TOKEN, BY_OPERATION, PUBLIC, Admission, Rule
 from dengine._server.http.handler import Handler, Request, Response, not_allowed, with_problems
-from dengine._server.http.leader import NodeRole, role
 from dengine._server.http.leases import LeaseInfo, LeasePage, Leases, Renewal, Revocation
-from dengine._server.http.limits import NodeLimits, node_limits
 from dengine._server.http.locks import Holder, Locks, QueuePosition, Waiter
 from dengine._server.http.machines import Machines
+from dengine._server.http.node_info import NodeLimits, NodeRole, node_limits, role
 from dengine._server.http.openapi import (
     BOOL,
     BYTES,

@@ -1,4 +1,8 @@
-"""GET /limits: the size limits for writes to this node, and a deadline for them."""
+"""What a client asks about a node before it uses it.
+
+GET /limits has the size limits for writes, and a deadline for them. GET /leader says whether this
+node leads, for clients that have several addresses.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +11,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from dengine._core.node import status
-from dengine._server.http.handler import Request, Response
+from dengine._server.http.handler import Request, Response, as_json
 from dengine._server.http.idempotency import deadline_times
 from dengine._server.http.puts import MAX_PUTS
 
@@ -32,6 +36,19 @@ class NodeLimits(msgspec.Struct):
     unavailable: str | None = None
 
 
+class NodeRole(msgspec.Struct):
+    """This node's ID, whether it is the leader, and the default consistency of its reads.
+
+    `leader_process` is the random ID of the leader's process, or null if this node knows no leader.
+    Unlike the IDs of nodes and clusters, no other cluster has the same.
+    """
+
+    id: int
+    is_leader: bool
+    consistency: str
+    leader_process: str | None
+
+
 def node_limits(engine: EngineBase, config: Config, _: Request) -> Response:
     """Serve GET /limits. Clients call it for a deadline, and before they grow a batch."""
     state = status.report(engine._driver)
@@ -48,3 +65,10 @@ def node_limits(engine: EngineBase, config: Config, _: Request) -> Response:
         valid_ms, reuse_ms = deadline_times(config.http.idempotency_retention_ms)
         headers["Dengine-Deadline"] = f"{now_ms + valid_ms}; max-age={reuse_ms // 1000}"
     return Response(msgspec.json.encode(limits), headers=headers)
+
+
+def role(engine: EngineBase, config: Config, _: Request) -> Response:
+    consistency = config.raft.read_consistency.default_consistency
+    is_leader = status.is_primary(engine._driver)
+    leader = status.leader_process(engine._driver)
+    return as_json(NodeRole(config.cluster.node_id, is_leader, consistency, leader))
