@@ -101,7 +101,7 @@ def create_engine(node: Node, config: Config, *, can_fail_over: bool = False) ->
     engine._attach(
         node.driver,
         asyncio.get_running_loop(),
-        min(config.http.request_timeout_ms / 1000, 1e6),
+        config.http.request_timeout_ms / 1000,
         config.raft.read_consistency.default_consistency,
         can_fail_over,
     )

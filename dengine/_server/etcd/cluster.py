@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.node import status
+from dengine._model.verdict import role_of
 from dengine._server.etcd.errors import UNIMPLEMENTED, EtcdError
 from dengine.config._schema import split_address
 from dengine.errors import Error, OverloadedError
@@ -81,10 +82,7 @@ class Members:
             "raftIndex": state["commit"],
             "raftTerm": state["term"],
             "raftAppliedIndex": state["applied"],
-            "isLearner": any(
-                member["id"] == self.config.cluster.node_id and member["role"] == "learner"
-                for member in self.node.overview()["members"]
-            ),
+            "isLearner": role_of(self.node.overview()) == "learner",
         }
 
     async def alarms(self, request: AlarmRequest, _: Caller) -> AlarmResponse:

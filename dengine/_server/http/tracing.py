@@ -20,6 +20,7 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExporter
 from opentelemetry.util.types import AttributeValue
 
+from dengine._core.http.request import by_name
 from dengine._server.route_table import template_of
 from dengine._system.rate_limiter import LogRateLimiter
 from dengine._system.threads import start_thread
@@ -114,10 +115,7 @@ class Spans:
         secure: bool,
     ) -> None:
         """Record one request (see _core/http/server.pyi). The headers may name a parent span."""
-        headers: dict[str, str] = {}
-        for field, value in fields:  # tracestate and baggage may be repeated
-            key, text = field.decode("latin-1").lower(), value.decode("latin-1").strip()
-            headers[key] = f"{headers[key]},{text}" if key in headers else text
+        headers = by_name(fields)
         path, _, query = target.decode("latin-1").partition("?")
         verb, route = method.decode(), template_of(path)
         name = f"{verb if verb in METHODS else 'HTTP'} {route}".rstrip()
