@@ -21,6 +21,7 @@ from dengine.client._retry_state import DEADLINE_WINDOW_S, RETRY_WINDOW_S
 from dengine.config._schema import Http
 from tests.campaigns.chaos.ground import missing
 from tests.support.cluster import ROOT
+from tests.support.delays import CLIENT_MS, HANDSHAKE_MS, LINK_MS, PROXY_MS
 
 HTTP = Http()
 
@@ -33,17 +34,17 @@ def seconds(config: str, name: str) -> float:
 
 def test_idempotency_results_outlive_all_retries() -> None:
     idle, late = idempotency.safe_timeouts(HTTP.idle_timeout_ms, HTTP.idempotency_retention_ms)
-    sent = idempotency.CLIENT_MS + idempotency.PROXY_MS
-    accepted = sent + idempotency.HANDSHAKE_MS + late + idempotency.TICK_MS
-    assert accepted + idempotency.LINK_MS < HTTP.idempotency_retention_ms
+    sent = CLIENT_MS + PROXY_MS
+    accepted = sent + HANDSHAKE_MS + late + idempotency.TICK_MS
+    assert accepted + LINK_MS < HTTP.idempotency_retention_ms
     manual = (ROOT / "docs/proxies.md").read_text().partition("## Retry timing")[2]
     documented_s = sum(map(float, re.findall(r"\| ([\d.]+) s \|", manual)))
-    assert documented_s == pytest.approx((accepted + idempotency.LINK_MS) / 1000, abs=0.2)
+    assert documented_s == pytest.approx((accepted + LINK_MS) / 1000, abs=0.2)
     valid, reuse = idempotency.deadline_times(HTTP.idempotency_retention_ms)
     assert reuse + sent <= valid, "a deadline outlasts the retries of the last write that uses it"
     assert idle == HTTP.idle_timeout_ms, "as configured"
     assert late >= idle + 2000, "a client that was idle must have time left for an election"
-    assert 1000 * sum(2**n for n in range(idempotency.HANDSHAKES + 1)) == idempotency.HANDSHAKE_MS
+    assert 1000 * sum(2**n for n in range(idempotency.HANDSHAKES + 1)) == HANDSHAKE_MS
 
 
 @pytest.mark.parametrize("retention", [20_000, 30_000, 3_600_000])
@@ -57,7 +58,7 @@ def test_nginx_retries_within_the_window() -> None:
     last = seconds("nginx.conf", "proxy_next_upstream_timeout") + seconds(
         "nginx.conf", "proxy_connect_timeout"
     )
-    assert last * 1000 <= idempotency.PROXY_MS
+    assert last * 1000 <= PROXY_MS
     again = re.search(
         r'request_time !~ "\^\\d\\\."\).*?proxy_next_upstream_timeout (\d+)s',
         (ROOT / "config/nginx.conf").read_text(),
@@ -85,7 +86,7 @@ def test_haproxy_retries_within_the_window() -> None:
     retries = re.search(r"^\s*retries (\d+)", (ROOT / "config/haproxy.cfg").read_text(), re.M)
     assert retries is not None
     attempt = seconds("haproxy.cfg", "timeout server") + seconds("haproxy.cfg", "timeout connect")
-    assert int(retries[1]) * attempt * 1000 <= idempotency.PROXY_MS
+    assert int(retries[1]) * attempt * 1000 <= PROXY_MS
     assert seconds("haproxy.cfg", "timeout server") * 1000 > HTTP.request_timeout_ms
 
 
@@ -96,12 +97,12 @@ def test_secure_haproxy_sends_its_last_attempt_in_time() -> None:
     retries = int(re.search(r"^\s*retries (\d+)", text, re.M)[1])
     connect_s = int(re.search(r"timeout connect (\d+)s", text)[1])
     sent_s = retries * (connect_s + seconds("haproxy.cfg", "timeout server")) + connect_s
-    assert sent_s * 1000 <= idempotency.PROXY_MS + idempotency.HANDSHAKE_MS
+    assert sent_s * 1000 <= PROXY_MS + HANDSHAKE_MS
 
 
 def test_clients_retry_within_the_window() -> None:
     """Both clients share the retry logic, and test_client.py checks that it obeys the window."""
-    assert RETRY_WINDOW_S * 1000 <= idempotency.CLIENT_MS
+    assert RETRY_WINDOW_S * 1000 <= CLIENT_MS
     valid_ms, reuse_ms = idempotency.deadline_times(HTTP.idempotency_retention_ms)
     assert valid_ms - reuse_ms >= DEADLINE_WINDOW_S * 1000
     assert Client._steps is AsyncClient._steps

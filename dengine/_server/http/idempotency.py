@@ -30,11 +30,7 @@ may take two minutes.
 
 from typing import NamedTuple
 
-CLIENT_MS = 16_000  # from a client's first attempt to its last
-PROXY_MS = 14_000  # the same for a proxy
-LINK_MS = 2_000  # a silent peer connection is dropped within this time
 HANDSHAKES = 1  # SYN-ACK retries, so that a half-open connection expires after 3 s
-HANDSHAKE_MS = 3_000
 TICK_MS = 1_500  # by which the replicated time of a healthy node can be behind
 
 
