@@ -44,12 +44,8 @@ def write_certificates(
     directory: Path, specs: list[CertSpec], days: int, *, force: bool = False
 ) -> list[Path]:
     """Write the certificates and return their paths. On ConfigError, no file has been written."""
-    taken = (
-        []
-        if force
-        else [path for each in specs for path in files(directory, each.name) if path.exists()]
-    )
-    if taken:
+    taken = [path for each in specs for path in files(directory, each.name) if path.exists()]
+    if taken and not force:
         raise ConfigError(
             f"{taken[0]} exists: nothing was written; choose another directory, "
             "or use --force to replace it"
