@@ -180,8 +180,7 @@ class Changes(BaseBatch):
             body = txn.batch(self._json.shortest(self._changes), if_revisions, self._fence).body
             if len(body) >= len(request.body):
                 raise
-            headers = request.headers.replace(str(len(request.body)), str(len(body)), 1)
-            outcome = await resolve(self._request(request._replace(headers=headers, body=body)))
+            outcome = await resolve(self._request(request._replace(body=body)))
         txn.check(outcome, if_revisions)
         self._revision = outcome.revision
 

@@ -31,6 +31,7 @@ T = TypeVar("T")
 ESCAPES = [quote(bytes([byte]), safe="") for byte in range(256)]  # faster than quote on each key
 PLAIN = bytes(byte for byte in range(256) if len(ESCAPES[byte]) == 1) + b"/"
 SAFE_KEY_BYTES = 2048  # fit in a request line of 8 KiB, even if each is escaped
+WITH_BODY = "PUT", "POST"
 WRITTEN = b'{"revision":'  # how a node's response to a put begins
 
 
@@ -57,7 +58,7 @@ class Request(Generic[T]):
         self,
         method: str,
         path: str,
-        headers: str,  # each ending in CRLF
+        headers: str,  # each ending in CRLF; `encode` adds Content-Length
         body: bytes,
         result: Callable[[Response], T],  # decodes a successful response
         condition: Condition | None = None,
@@ -84,9 +85,10 @@ class Request(Generic[T]):
 
     def encode(self, host: str, headers: str = "") -> bytes:
         """Return the bytes to send to `host`, with extra `headers` that each end in CRLF."""
+        length = f"Content-Length: {len(self.body)}\r\n" if self.method in WITH_BODY else ""
         head = (
             f"{self.method} {self.path} HTTP/1.1\r\nHost: {host}\r\n"
-            f"Accept-Encoding: identity\r\n{headers}{self.headers}{self.deadline or ''}\r\n"
+            f"Accept-Encoding: identity\r\n{headers}{length}{self.headers}{self.deadline or ''}\r\n"
         )
         return head.encode() + self.body
 
@@ -168,13 +170,7 @@ def put(
 ) -> Request[int]:
     if if_revision is None and ttl is None and lease is None and fence is None:
         body = value if type(value) is bytes else as_bytes(value)
-        return Request(
-            "PUT",
-            _path(key),
-            f"Content-Length: {len(body)}\r\n{idempotency_header()}",
-            body,
-            _revision,
-        )
+        return Request("PUT", _path(key), idempotency_header(), body, _revision)
     lock = None if fence is None else check_fence(fence)  # first, as a lost lock matters most
     params: dict[str, object] = {}
     if ttl is not None:
@@ -186,13 +182,13 @@ def put(
 
 def delete(key: Bytes, if_revision: int | None, fence: Fence | None = None) -> Request[bool]:
     lock = None if fence is None else check_fence(fence)
-    return _write("DELETE", key, None, if_revision, _deleted, lock, {})
+    return _write("DELETE", key, b"", if_revision, _deleted, lock, {})
 
 
 def _write(
     method: str,
     key: Bytes,
-    body: bytes | None,
+    body: bytes,
     if_revision: int | None,
     result: Callable[[Response], T],
     lock: tuple[bytes, int] | None,
@@ -201,8 +197,7 @@ def _write(
     if lock is not None:
         name, token = lock
         params = {"lock": name, "token": token, **params}
-    headers = "" if body is None else f"Content-Length: {len(body)}\r\n"
-    headers += idempotency_header()
+    headers = idempotency_header()
     condition = None
     if if_revision is not None:
         condition = Condition(as_bytes(key), check_revision(if_revision))
@@ -216,7 +211,7 @@ def _write(
     )
     path = _path(key) + (query and f"?{query}")
     to_blame = None if "lease" in params else lock  # for a LeaseLostError
-    return Request(method, path, headers, body or b"", result, condition, to_blame)
+    return Request(method, path, headers, body, result, condition, to_blame)
 
 
 def _revision(response: Response) -> int:

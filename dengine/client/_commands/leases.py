@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 from binascii import a2b_base64
-from collections.abc import Callable, Collection
-from typing import Any, TypeVar
+from collections.abc import Collection
+from typing import Any
 from urllib.parse import unquote_to_bytes
 
 from dengine._api.backend import QueuePosition
@@ -16,7 +16,6 @@ from dengine.client._commands.ranges import bytes_in
 from dengine.client._connection import Response
 
 PATIENT = "Prefer: wait=6\r\n"
-T = TypeVar("T")
 
 
 def grant(ttl: float) -> Request[int]:
@@ -25,7 +24,8 @@ def grant(ttl: float) -> Request[int]:
     def granted(response: Response) -> int:
         return int(json.loads(response.body)["id"])
 
-    return _post("/leases", {"ttl": ttl}, granted, idempotency_header())
+    body = json.dumps({"ttl": ttl}).encode()
+    return Request("POST", "/leases", idempotency_header(), body, granted)
 
 
 def renew(ids: Collection[int]) -> Request[list[int]]:
@@ -38,7 +38,8 @@ def renew(ids: Collection[int]) -> Request[list[int]]:
     def gone(response: Response) -> list[int]:
         return list(json.loads(response.body)["gone"])
 
-    return _post("/leases/renew", {"ids": list(ids)}, gone, PATIENT)
+    body = json.dumps({"ids": list(ids)}).encode()
+    return Request("POST", "/leases/renew", PATIENT, body, gone)
 
 
 def revoke(id: int, header: str = "") -> Request[bool]:
@@ -80,9 +81,8 @@ def join_lock(key: bytes, value: str, ttl: float, header: str) -> Request[tuple[
         data = json.loads(response.body.decode())
         return int(data["token"]), bool(data["first"])
 
-    body = value.encode()
-    headers = f"Content-Length: {len(body)}\r\n{header}"
-    return Request("POST", f"/waiter?key={escaped(key)}&ttl={ttl:.3f}", headers, body, joined)
+    path = f"/waiter?key={escaped(key)}&ttl={ttl:.3f}"
+    return Request("POST", path, header, value.encode(), joined)
 
 
 def lock_position(key: bytes, token: int) -> Request[QueuePosition]:
@@ -133,10 +133,3 @@ def item(key: Bytes, consistency: Consistency | None) -> Request[Item | None]:
     name = check_key(key)
     path = f"/item/{escaped(name)}" + (f"?consistency={consistency}" if consistency else "")
     return Request("GET", path, "", b"", found, is_eventual=consistency == "eventual")
-
-
-def _post(
-    path: str, data: dict[str, object], result: Callable[[Response], T], header: str
-) -> Request[T]:
-    body = json.dumps(data).encode()
-    return Request("POST", path, f"Content-Length: {len(body)}\r\n{header}", body, result)

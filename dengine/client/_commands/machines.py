@@ -62,7 +62,7 @@ def call(
     return Request(
         "POST",
         f"/machines/{quote(machine, safe='')}/{quote(name, safe='')}{query}",
-        f"Content-Length: {len(body)}\r\n{headers}",
+        headers,
         body,
         result,
         reads_only=is_query,

@@ -24,7 +24,7 @@ class Retry:
 
     def request(self, key: bytes, value: bytes) -> Request[int]:
         return kv.put(key, value, None)._replace(
-            headers=f"Content-Length: {len(value)}\r\nIdempotency-Key: {self.idempotency_key}\r\n",
+            headers=f"Idempotency-Key: {self.idempotency_key}\r\n",
             deadline=self.deadline,
             unknown_since=self.unknown_since,
         )
@@ -54,8 +54,7 @@ def request(pairs: list[Pair], lost: list[Retry]) -> Request[list[int | Retry]]:
         for (key, value), each in zip(pairs, lost, strict=True)
     ]
     body = json.encode({"puts": puts})
-    headers = f"Content-Length: {len(body)}\r\n"
-    return Request("POST", "/puts", headers, body, result)._replace(deadline=lost[0].deadline)
+    return Request("POST", "/puts", "", body, result)._replace(deadline=lost[0].deadline)
 
 
 def may_be_applied(code: str, response: Response) -> bool:

@@ -67,7 +67,7 @@ def request(compare: Operations, then: Operations, otherwise: Operations) -> Req
 def post(
     body: bytes, result: Callable[[Response], T], *, needs_results: bool, reads_only: bool = False
 ) -> Request[T]:
-    headers = f"Content-Length: {len(body)}\r\n{'' if reads_only else idempotency_header()}"
+    headers = "" if reads_only else idempotency_header()
     return Request(
         "POST", "/txn", headers, body, result, None, None, False, needs_results, reads_only
     )
