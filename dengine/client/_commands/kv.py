@@ -121,6 +121,11 @@ def reach(path: str) -> Request[Response]:
     return Request("GET", f"{path.partition('?')[0]}?reach", "", b"", lambda response: response)
 
 
+def member(name: str, convert: Callable[[Any], T]) -> Callable[[Response], T]:
+    """Return a decoder whose result is one member of the JSON in a response."""
+    return lambda response: convert(json.loads(response.body)[name])
+
+
 def idempotency_header() -> str:
     """Return a new Idempotency-Key header, which all retries of one request share."""
     return f"Idempotency-Key: {os.urandom(16).hex()}\r\n"
@@ -182,7 +187,7 @@ def put(
 
 def delete(key: Bytes, if_revision: int | None, fence: Fence | None = None) -> Request[bool]:
     lock = None if fence is None else check_fence(fence)
-    return _write("DELETE", key, b"", if_revision, _deleted, lock, {})
+    return _write("DELETE", key, b"", if_revision, member("deleted", bool), lock, {})
 
 
 def _write(
@@ -220,10 +225,6 @@ def _revision(response: Response) -> int:
     if digits.isdigit() and body == WRITTEN + digits + b"}":
         return int(digits)
     return int(json.loads(body)["revision"])
-
-
-def _deleted(response: Response) -> bool:
-    return bool(json.loads(response.body)["deleted"])
 
 
 def passes_proxies(key: bytes) -> bool:

@@ -11,7 +11,7 @@ from urllib.parse import unquote_to_bytes
 from dengine._api.backend import QueuePosition
 from dengine._model.arguments import check_consistency, check_key
 from dengine._model.types import Bytes, Consistency, Item
-from dengine.client._commands.kv import Request, escaped, idempotency_header
+from dengine.client._commands.kv import Request, escaped, idempotency_header, member
 from dengine.client._commands.ranges import bytes_in
 from dengine.client._connection import Response
 
@@ -20,12 +20,8 @@ PATIENT = "Prefer: wait=6\r\n"
 
 def grant(ttl: float) -> Request[int]:
     """Create a lease. The result is its id."""
-
-    def granted(response: Response) -> int:
-        return int(json.loads(response.body)["id"])
-
     body = json.dumps({"ttl": ttl}).encode()
-    return Request("POST", "/leases", idempotency_header(), body, granted)
+    return Request("POST", "/leases", idempotency_header(), body, member("id", int))
 
 
 def renew(ids: Collection[int]) -> Request[list[int]]:
@@ -34,12 +30,8 @@ def renew(ids: Collection[int]) -> Request[list[int]]:
     A proxy that gave up on a slow renewal would waste the lease's time, so it is asked to wait. The
     retry loop sends another attempt beside a silent one.
     """
-
-    def gone(response: Response) -> list[int]:
-        return list(json.loads(response.body)["gone"])
-
     body = json.dumps({"ids": list(ids)}).encode()
-    return Request("POST", "/leases/renew", PATIENT, body, gone)
+    return Request("POST", "/leases/renew", PATIENT, body, member("gone", list))
 
 
 def revoke(id: int, header: str = "") -> Request[bool]:
@@ -47,13 +39,7 @@ def revoke(id: int, header: str = "") -> Request[bool]:
 
     By default there is no Idempotency-Key: a repetition is harmless, and the table may be full.
     """
-    return Request(
-        "DELETE",
-        f"/leases/{id}",
-        header,
-        b"",
-        lambda response: bool(json.loads(response.body)["ended"]),
-    )
+    return Request("DELETE", f"/leases/{id}", header, b"", member("ended", bool))
 
 
 def keys_of(id: int) -> Request[list[bytes] | None]:

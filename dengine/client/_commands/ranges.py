@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from binascii import a2b_base64
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -15,7 +14,7 @@ from dengine import errors
 from dengine._model.arguments import RangeArguments, check_consistency, check_range, is_empty_range
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import Bytes, Consistency, Page
-from dengine.client._commands.kv import Request, escaped
+from dengine.client._commands.kv import Request, escaped, member
 from dengine.client._connection import (
     MALFORMED,
     Response,
@@ -98,7 +97,7 @@ def count(selected: Bounds, more: str = "") -> Request[int]:
         selected.path(f"&count=1{more}"),
         "Accept: application/json\r\n",
         b"",
-        lambda response: int(json.loads(response.body)["count"]),
+        member("count", int),
         is_eventual=selected.is_eventual,
     )
 

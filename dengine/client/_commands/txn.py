@@ -140,7 +140,7 @@ def clear(
         f"/kv?{urlencode(given, quote_via=quote)}",
         idempotency_header(),
         b"",
-        lambda response: int(json.loads(response.body)["deleted"]),
+        kv.member("deleted", int),
     )
 
 
