@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Mapping
 from functools import partial
 from math import inf
 from typing import Any, Generic, NamedTuple, TypeVar
@@ -210,11 +210,7 @@ def _write(
             headers += f'If-Match: "{condition.revision}"\r\n'
         else:
             headers += "If-None-Match: *\r\n"
-    query = "&".join(
-        f"{name}={escaped(value if isinstance(value, bytes) else str(value).encode())}"
-        for name, value in params.items()
-    )
-    path = _path(key) + (query and f"?{query}")
+    path = _path(key) + (f"?{query_of(params)}" if params else "")
     to_blame = None if "lease" in params else lock  # for a LeaseLostError
     return Request(method, path, headers, body, result, condition, to_blame)
 
@@ -230,6 +226,13 @@ def _revision(response: Response) -> int:
 def passes_proxies(key: bytes) -> bool:
     """Return whether the key is safe in a path. Proxies refuse NUL, '..' and long URLs."""
     return len(key) <= SAFE_KEY_BYTES and b"\0" not in key and b".." not in key.split(b"/")
+
+
+def query_of(params: Mapping[str, object]) -> str:
+    return "&".join(
+        f"{name}={escaped(value if isinstance(value, bytes) else str(value).encode())}"
+        for name, value in params.items()
+    )
 
 
 def escaped(data: bytes) -> str:

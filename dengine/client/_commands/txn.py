@@ -11,7 +11,6 @@ from binascii import b2a_base64
 from collections.abc import Callable, Mapping
 from reprlib import repr as shortened
 from typing import Any, TypeVar
-from urllib.parse import quote, urlencode
 
 from dengine import _later as later
 from dengine._model.arguments import (
@@ -128,20 +127,10 @@ def clear(
 ) -> Request[int]:
     """Build DELETE /kv for a range."""
     check_delete_limit(limit)
-    bounds = {
-        "prefix": prefix,
-        "start": start,
-        "end": end,
-        "limit": None if limit is None else str(int(limit)),
-    }
+    bounds = {"prefix": prefix, "start": start, "end": end}
     given = {name: as_bytes(value) for name, value in bounds.items() if value is not None}
-    return Request(
-        "DELETE",
-        f"/kv?{urlencode(given, quote_via=quote)}",
-        idempotency_header(),
-        b"",
-        kv.member("deleted", int),
-    )
+    query = kv.query_of(given if limit is None else {**given, "limit": int(limit)})
+    return Request("DELETE", f"/kv?{query}", idempotency_header(), b"", kv.member("deleted", int))
 
 
 # ----------------------------------------------------------------------------------------- to JSON

@@ -6,18 +6,16 @@ import json
 import os
 from collections import deque
 from collections.abc import Awaitable, Callable
-from urllib.parse import quote
 
 from dengine import errors
 from dengine._model.arguments import as_bytes
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import Bytes, Change, Event
 from dengine._system.clock import monotonic
-from dengine.client._commands.kv import Request
+from dengine.client._commands.kv import Request, query_of
 from dengine.client._commands.ranges import bytes_in
 from dengine.client._connection import (
     MALFORMED,
-    Response,
     ResponseStream,
     TransportError,
 )
@@ -46,13 +44,13 @@ class WatchState:
     ) -> None:
         """The watch switches to another node after `silence` seconds without data."""
         bounds = {"key": key, "prefix": prefix, "start": start, "end": end}
-        self.query = [
-            f"{name}={quote(as_bytes(value), safe='')}"
+        self.params = {
+            name: as_bytes(value)
             for name, value in bounds.items()
             if value is not None and len(value)
-        ]
+        }
         if previous:
-            self.query.append("previous=1")
+            self.params["previous"] = b"1"
         self.silence = silence
         self.revision = since  # None until a node has reported it
         self.delivered = since or 0  # revision of the last event that was returned
@@ -82,13 +80,13 @@ class WatchState:
 
     # --------------------------------------------------------------------------------- connecting
     def request(self) -> Request[ResponseStream]:
-        query = self.query + ([] if self.revision is None else [f"since={self.revision}"])
+        params = self.params if self.revision is None else {**self.params, "since": self.revision}
         return Request(
             "GET",
-            f"/watch?{'&'.join(query)}",
+            f"/watch?{query_of(params)}",
             "Accept: text/event-stream\r\n",
             b"",
-            _stream,
+            lambda response: response.stream,
             streamed=True,
         )
 
@@ -235,10 +233,6 @@ class WatchState:
                 revision,
             )
         self.next_at = 0.0  # the other nodes' histories move on meanwhile
-
-
-def _stream(response: Response) -> ResponseStream:
-    return response.stream
 
 
 def _event(revision: int, changes: list[dict[str, str]]) -> Event:
