@@ -92,7 +92,7 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
                 later.async_takes.EVENT_WAIT_S,
             )
 
-        with closing(WatchState(key, None, None, None, None, True, self._silence)) as state:
+        with closing(WatchState((key, None, None, None), None, True, self._silence)) as state:
             try:
                 state.begin(await self._request(state.request(), OPEN_WATCH_S))
             except errors.UnavailableError as error:
@@ -162,7 +162,7 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
     def _watch(
         self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None
     ) -> AsyncWatch:
-        state = WatchState(*keys, since, previous, self._silence)
+        state = WatchState(keys, since, previous, self._silence)
         return self._open_watch(state, lambda request: self._request(request, None), timeout)
 
     async def _read_mirror(self, prefix: bytes, consistency: Consistency) -> later.feeds.State:
@@ -214,7 +214,7 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch:
         """The watch ends with its connection, so it leaves the open one for taking the lock."""
-        state = WatchState(key, None, None, None, since, False, self._silence)
+        state = WatchState((key, None, None, None), since, False, self._silence)
         seconds = max(later.locks.RETRY_DELAY_S, min(self._latency.slow_s, timeout))
         return self._open_watch(
             state,

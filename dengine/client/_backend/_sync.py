@@ -87,7 +87,7 @@ class HttpBackend(BaseClient, Database):
                 later.takes.EVENT_WAIT_S,
             )
 
-        with closing(WatchState(key, None, None, None, None, True, self._silence)) as state:
+        with closing(WatchState((key, None, None, None), None, True, self._silence)) as state:
             try:
                 state.begin(self._request(state.request(), OPEN_WATCH_S))
             except errors.UnavailableError as error:
@@ -155,7 +155,7 @@ class HttpBackend(BaseClient, Database):
     def _watch(
         self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None
     ) -> Watch:
-        state = WatchState(*keys, since, previous, self._silence)
+        state = WatchState(keys, since, previous, self._silence)
         return self._open_watch(state, lambda request: self._request(request, None), timeout)
 
     def _read_mirror(self, prefix: bytes, consistency: Consistency) -> later.feeds.State:
@@ -207,7 +207,7 @@ class HttpBackend(BaseClient, Database):
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> Watch:
         """The watch ends with its connection, so it leaves the open one for taking the lock."""
-        state = WatchState(key, None, None, None, since, False, self._silence)
+        state = WatchState((key, None, None, None), since, False, self._silence)
         seconds = max(later.locks.RETRY_DELAY_S, min(self._latency.slow_s, timeout))
         return self._open_watch(
             state,

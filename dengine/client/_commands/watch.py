@@ -8,9 +8,10 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 
 from dengine import errors
+from dengine._api.backend import WatchedKeys
 from dengine._model.arguments import as_bytes
 from dengine._model.interrupts import pass_interrupt
-from dengine._model.types import Bytes, Change, Event
+from dengine._model.types import Change, Event
 from dengine._system.clock import monotonic
 from dengine.client._commands.kv import Request, query_of
 from dengine.client._commands.ranges import bytes_in
@@ -33,21 +34,12 @@ class WatchState:
     """The state of one watch across reconnections to different nodes. Never blocks."""
 
     def __init__(
-        self,
-        key: Bytes | None,
-        prefix: Bytes | None,
-        start: Bytes | None,
-        end: Bytes | None,
-        since: int | None,
-        previous: bool,
-        silence: float,
+        self, keys: WatchedKeys, since: int | None, previous: bool, silence: float
     ) -> None:
         """The watch switches to another node after `silence` seconds without data."""
-        bounds = {"key": key, "prefix": prefix, "start": start, "end": end}
+        bounds = zip(("key", "prefix", "start", "end"), keys, strict=True)
         self.params = {
-            name: as_bytes(value)
-            for name, value in bounds.items()
-            if value is not None and len(value)
+            name: as_bytes(value) for name, value in bounds if value is not None and len(value)
         }
         if previous:
             self.params["previous"] = b"1"
