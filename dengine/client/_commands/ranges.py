@@ -43,10 +43,6 @@ class Bounds(NamedTuple):
         """Whether no key can satisfy the bounds."""
         return is_empty_range(self.prefix, self.start, self.end)
 
-    @property
-    def is_eventual(self) -> bool:
-        return self.consistency == "eventual"
-
     def path(self, more: str = "") -> str:
         """Return the request path. `more` adds query parameters, such as &count=1."""
         prefix, start, end, limit, reverse, consistency = self
@@ -65,6 +61,16 @@ class Bounds(NamedTuple):
             )
         )
         return f"/kv?{query[1:]}" if query else "/kv"
+
+    def request(
+        self, result: Callable[[Response], T], more: str = "", *, streamed: bool = False
+    ) -> Request[T]:
+        """Return a read of this range, as one JSON object or as a stream of lines."""
+        accept = f"Accept: {'application/x-ndjson' if streamed else 'application/json'}\r\n"
+        is_eventual = self.consistency == "eventual"
+        return Request(
+            "GET", self.path(more), accept, b"", result, streamed=streamed, is_eventual=is_eventual
+        )
 
 
 def bounds(
@@ -87,19 +93,11 @@ def bounds_of(checked: RangeArguments, consistency: Consistency | None) -> Bound
 
 # -------------------------------------------------------------------------------------- requests
 def page(selected: Bounds) -> Request[Page]:
-    headers = "Accept: application/json\r\n"
-    return Request("GET", selected.path(), headers, b"", _page, is_eventual=selected.is_eventual)
+    return selected.request(_page)
 
 
 def count(selected: Bounds, more: str = "") -> Request[int]:
-    return Request(
-        "GET",
-        selected.path(f"&count=1{more}"),
-        "Accept: application/json\r\n",
-        b"",
-        member("count", int),
-        is_eventual=selected.is_eventual,
-    )
+    return selected.request(member("count", int), f"&count=1{more}")
 
 
 def items(selected: Bounds) -> Request[Rows[Pair]]:
@@ -130,16 +128,7 @@ STREAMS: dict[str, Callable[[Bounds], Request[Rows[Any]]]] = {
 
 
 def _rows(selected: Bounds, more: str, convert: Callable[[list[Row]], list[T]]) -> Request[Rows[T]]:
-    headers = "Accept: application/x-ndjson\r\n"
-    return Request(
-        "GET",
-        selected.path(more),
-        headers,
-        b"",
-        partial(Rows, convert),
-        streamed=True,
-        is_eventual=selected.is_eventual,
-    )
+    return selected.request(partial(Rows, convert), more, streamed=True)
 
 
 # ------------------------------------------------------------------------------------ responses
