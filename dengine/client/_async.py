@@ -44,6 +44,7 @@ from dengine.client._commands.watch import AsyncConnect, WatchState
 from dengine.client._connection import Connection, Response
 from dengine.client._coroutines import Coroutines
 from dengine.client._deadline import Deadlines
+from dengine.client._endpoint import CURRENT_S
 from dengine.client._groups import (
     ALONE,
     LARGE_BYTES,
@@ -55,7 +56,7 @@ from dengine.client._groups import (
     GetGroups,
     PutGroups,
 )
-from dengine.client._retry import FIRST_WAIT_S, new_connection, open_connection
+from dengine.client._retry import FIRST_WAIT_S, first_healthy
 from dengine.client._slots import Slots
 from dengine.errors import Error, OverloadedError, RequestError
 
@@ -306,12 +307,14 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
         Unlike a short timeout, giving up does not count against the node.
         """
         now = started = self._network.now()
-        endpoints = self._leader.before(request)
+        if (address := first_healthy(self._leader.before(request))) is None:
+            return None
         wait_s = max(FIRST_WAIT_S, self._latency.slow_s)
-        if (connection := open_connection(endpoints, now)) is None:
+        if (connection := address.reuse(now)) is None:
+            if address.endpoint.is_name and now >= address.responded + CURRENT_S:
+                return None  # a new connection needs a lookup first
+            connection = address.connect()
             wait_s = max(wait_s, NEW_CONNECTION_WAIT_S)
-            if (connection := new_connection(endpoints, now)) is None:
-                return None
         try:
             connection.start(request, now)
             while (response := connection.advance()) is None:
@@ -324,7 +327,7 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
             raise
         connection.last_activity = now
         if response.status == 200:
-            connection.address.responded = started
+            address.responded = started
             self._latency.record(now - started)
         connection.finish(response)
         return response

@@ -78,22 +78,11 @@ class UploadTooSlow(Exception):
     """A write would arrive after its deadline. None of its attempts has been sent in full."""
 
 
-def open_connection(endpoints: Sequence[Endpoint], now: float) -> Connection[Address] | None:
-    """Return an idle connection to the first healthy address, if there is one."""
+def first_healthy(endpoints: Sequence[Endpoint]) -> Address | None:
     for endpoint in endpoints:
         for address in endpoint.addresses:
             if not address.failed:
-                return address.reuse(now)
-    return None
-
-
-def new_connection(endpoints: Sequence[Endpoint], now: float) -> Connection[Address] | None:
-    """Connect to the first healthy address, unless that needs a lookup. Raises TransportError."""
-    for endpoint in endpoints:
-        for address in endpoint.addresses:
-            if not address.failed:
-                is_current = not endpoint.is_name or now < address.responded + CURRENT_S
-                return address.connect() if is_current else None
+                return address
     return None
 
 
@@ -117,7 +106,8 @@ def send(
     try:
         # With a short timeout, the attempt on the next node is due before FIRST_WAIT_S has passed.
         if timeout >= FIRST_WAIT_S * (len(endpoints) + 1) and request.unknown_since is None:
-            first = None if request.own_connection else open_connection(endpoints, started)
+            address = None if request.own_connection else first_healthy(endpoints)
+            first = None if address is None else address.reuse(started)
         if first is not None:
             first.start(request, started)
             try:
