@@ -21,7 +21,7 @@ from dengine._system.stdio import write
 from dengine._system.threads import start_thread
 
 TIMEOUT_S = 600.0  # a child that takes longer is killed
-POLL_S = 0.005  # interval between checks whether a child has exited
+POLL_S = 0.001  # interval between checks whether a child has exited
 CHUNK = 1 << 20
 SIZE = 8  # bytes in the length prefix of the result
 FILES = 4096  # descriptors to close if the open ones cannot be listed
@@ -40,26 +40,11 @@ class Child:
 
     def end(self) -> None:
         with self.lock, suppress(OSError):  # the application may have reaped it
-            if not self.reaped and os.waitid(os.P_PID, self.pid, WAIT_NO_REAP | os.WNOHANG) is None:
-                os.kill(self.pid, signal.SIGKILL)
-
-    def wait(self) -> None:
-        with suppress(OSError):
-            os.waitid(os.P_PID, self.pid, WAIT_NO_REAP)
-        with self.lock, suppress(OSError):
-            self.reaped = True
-            os.waitpid(self.pid, 0)
-
-
-class PolledChild(Child):
-    """The same without os.waitid, which macOS has only from Python 3.13 on."""
-
-    def end(self) -> None:
-        with self.lock:
             if self._is_running():
                 os.kill(self.pid, signal.SIGKILL)
 
     def wait(self) -> None:
+        """Reap the child. A blocking wait needs os.waitid, which macOS lacks before Python 3.13."""
         while True:
             with self.lock:
                 if not self._is_running():
@@ -72,9 +57,6 @@ class PolledChild(Child):
         except OSError:  # the application has reaped it
             self.reaped = True
         return not self.reaped
-
-
-WAIT_NO_REAP = os.WEXITED | os.WNOWAIT
 
 
 def fork(work: Callable[[], bytes], done: Done) -> Child:
@@ -100,7 +82,7 @@ def fork(work: Callable[[], bytes], done: Done) -> Child:
         finally:
             os._exit(0)
     os.close(target)
-    child = PolledChild(pid) if PORTABLE else Child(pid)
+    child = Child(pid)
     thread = threading.Thread(
         target=collect, args=(child, source, done), daemon=True, name="dengine-child"
     )
