@@ -40,14 +40,14 @@ class Lock:
         self.path = files.path
         self.releasing = False  # its holder in this process is about to release it
         self._fd: list[int] = []  # of the lock file; a list, so that only one thread closes it
-        self._file = (0, 0)  # device and inode
+        self.file = (0, 0)  # device and inode of the lock file
 
     def acquire(self) -> None:
         """Acquire the lock without waiting. Raise LockedError, StorageError or OSError."""
         self._fd.append(self.files.open("lock", os.O_RDWR | os.O_CREAT))
         fd = self._fd[0]
         file = os.fstat(fd)
-        self._file = file.st_dev, file.st_ino
+        self.file = file.st_dev, file.st_ino
         try:
             lock_after_readers(fd, self.path)
         except BlockingIOError:
@@ -82,10 +82,6 @@ class Lock:
         except OSError:  # some network file systems can only lock files
             pass
 
-    def is_on(self, file: os.stat_result) -> bool:
-        """Return whether this is its lock file."""
-        return self._file == (file.st_dev, file.st_ino)
-
     def release(self) -> None:
         """Release the lock. Safe to call more than once."""
         _held.discard(self)
@@ -104,7 +100,7 @@ class Lock:
         if error := own_lock_error(self.path):
             return error
         written = os.pread(fd, 32, 0).decode(errors="replace").strip() or "unknown"
-        pid = locker(self._file, written)
+        pid = locker(self.file, written)
         if pid == os.getppid() or (pid is None and written == str(os.getppid())):
             return LockedError(
                 f"{name} is open in the parent of this process (pid {os.getppid()})"
@@ -180,7 +176,7 @@ def own_lock_error(path: str) -> LockedError | None:
     except OSError:
         return None
     for lock in list(_held):
-        if lock.is_on(file):
+        if lock.file == (file.st_dev, file.st_ino):
             return LockedError(
                 f"{printable(path)} is open in this process (pid {os.getpid()})",
                 here=not lock.releasing,
@@ -191,24 +187,20 @@ def own_lock_error(path: str) -> LockedError | None:
 
 
 def locker(file: tuple[int, int], written: str) -> int | None:
-    """Like `flock_holder`, but return None if /proc is unusable or from another pid namespace."""
+    """Return the pid that holds a lock on `file` (device, inode), or 0 if none is visible here.
+
+    Return None if /proc is unusable or from another pid namespace. If the kernel reports another
+    device than stat (overlayfs, btrfs), the holder is matched by the pid `written` in the file.
+    """
     if PORTABLE:
         return int(written) if written.isdecimal() and written != str(os.getpid()) else None
     try:
-        is_own_proc = os.readlink("/proc/self") == str(os.getpid())
-        return flock_holder(file, written) if is_own_proc else None
+        if os.readlink("/proc/self") != str(os.getpid()):
+            return None
+        with open("/proc/locks") as locks:
+            flocks = [row for line in locks if (row := line.split())[1:4:2] == ["FLOCK", "WRITE"]]
     except OSError:
         return None
-
-
-def flock_holder(file: tuple[int, int], written: str) -> int:
-    """Return the pid that holds a lock on `file` (device, inode), or 0 if none is visible here.
-
-    If the kernel reports a different device than stat (overlayfs, btrfs), the holder is matched by
-    the pid `written` in the file. Raises OSError if /proc/locks cannot be read.
-    """
-    with open("/proc/locks") as locks:
-        flocks = [words for line in locks if (words := line.split())[1:4:2] == ["FLOCK", "WRITE"]]
     device, inode = file
     device_name = f"{os.major(device):02x}:{os.minor(device):02x}"
     for _, _, _, _, pid, location, *_ in flocks:
@@ -219,7 +211,7 @@ def flock_holder(file: tuple[int, int], written: str) -> int:
 
 
 def probe_holder(fd: int, written: str) -> int:
-    """Like `flock_holder` without /proc. Return -1 if the holder has not written its pid.
+    """Like `locker` without /proc. Return -1 if the holder has not written its pid.
 
     This takes the lock for an instant, as a read-only open does, so a starting node waits.
     """
