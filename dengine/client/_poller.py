@@ -9,6 +9,7 @@ import socket
 import threading
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 
 from dengine._system.fork_hooks import call_after_fork
 from dengine._system.readiness import wait
@@ -18,14 +19,11 @@ MAX_SOCKETS = 500  # per thread; Python's select takes at most 512 on Windows
 IDLE_S = 5.0  # a thread ends after this time without work
 
 
+@dataclass(eq=False)
 class Waiter:
-    def __init__(
-        self, readers: Collection[int], writers: Collection[int], notify: Callable[[], object]
-    ) -> None:
-        """`writers` are among `readers`."""
-        self.readers = set(readers)
-        self.writers = set(writers)
-        self.notify = notify
+    readers: set[int]
+    writers: set[int]  # they are among `readers`
+    notify: Callable[[], object]
 
 
 @contextmanager
@@ -33,7 +31,7 @@ def polled(
     readers: Collection[int], writers: Collection[int], notify: Callable[[], object]
 ) -> Iterator[None]:
     """Call `notify` once, from another thread, when one of the descriptors is ready."""
-    waiter = Waiter(readers, writers, notify)
+    waiter = Waiter(set(readers), set(writers), notify)
     with _lock:
         poller = (
             next((each for each in _pollers if each.sockets + len(readers) <= MAX_SOCKETS), None)
