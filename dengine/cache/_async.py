@@ -8,9 +8,9 @@ from typing import Any
 
 from dengine._model.arguments import MAX_KEYS, Duration, check_key_list
 from dengine._model.types import public
-from dengine.cache._base import AsyncCacheBase
 from dengine.cache._entries import LONG_KEY, deadline_after
 from dengine.cache._layout import HEADER_BYTES, is_live, read_header
+from dengine.cache._memoize import AsyncCacheBase
 from dengine.errors import TooLargeError
 
 MISSING = object()

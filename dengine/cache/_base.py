@@ -1,4 +1,4 @@
-"""The base classes of Cache and AsyncCache: construction, and what differs between them."""
+"""What Cache and AsyncCache have in common. _memoize.py has what differs between them."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from typing import Any
 from dengine._api.once import is_async
 from dengine._values.codecs import Codec, CodecName, codec_of
 from dengine.cache._entries import Entries
-from dengine.cache._layout import is_live
-from dengine.cache._memoize import AsyncMemoizeMethod, MemoizeMethod
 
 MAX_BYTES = 64 << 20
 
 
 class BaseCache:
     """The store, entries and codec of a cache."""
+
+    _is_async = False
 
     def __init__(
         self,
@@ -25,7 +25,7 @@ class BaseCache:
         max_bytes: int = MAX_BYTES,
         codec: CodecName | Codec = "msgpack",
     ) -> None:
-        if not hasattr(store, "txn") or is_async(store) != isinstance(self, AsyncCacheBase):
+        if not hasattr(store, "txn") or is_async(store) != self._is_async:
             raise TypeError(
                 "Cache takes a Store or Client, and AsyncCache an Engine or "
                 f"AsyncClient; {type(self).__name__} got {type(store).__name__}"
@@ -42,14 +42,3 @@ class BaseCache:
 
     def __repr__(self) -> str:
         return f"<dengine.{type(self).__name__} {self._entries.prefix!r}>"
-
-
-class CacheBase(BaseCache, MemoizeMethod):
-    """What only Cache has."""
-
-    def __contains__(self, key: str) -> bool:
-        return is_live(self._reads.get(self._entries.key(key)))
-
-
-class AsyncCacheBase(BaseCache, AsyncMemoizeMethod):
-    """What only AsyncCache has."""

@@ -1,4 +1,4 @@
-"""The method `memoize` of both caches. _keys.py derives the keys.
+"""What differs between Cache and AsyncCache, above all `memoize`. _keys.py derives its keys.
 
 After a miss, a caller takes the lock PREFIX l/HASH and looks again. If it then stores no result, it
 writes PREFIX l/HASH/failed, so that those who were waiting run the function side by side.
@@ -31,10 +31,11 @@ from dengine._api.once import Turn, exclusively, is_async, is_held, not_async
 from dengine._model.arguments import Duration
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._model.names import masked
-from dengine._values.codecs import Codec, CodecName, codec_of
-from dengine.cache._entries import LONG_KEY, Entries, deadline_after
+from dengine._values.codecs import Codec, codec_of
+from dengine.cache._base import BaseCache
+from dengine.cache._entries import LONG_KEY, deadline_after
 from dengine.cache._keys import Keys, examine_code, name_of
-from dengine.cache._layout import HEADER_BYTES, Operation
+from dengine.cache._layout import HEADER_BYTES, Operation, is_live
 from dengine.errors import (
     ArgumentError,
     Error,
@@ -61,18 +62,11 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-class CacheParts:
-    """The attributes that memoize uses, which BaseCache sets."""
+class CacheBase(BaseCache):
+    """What only Cache has."""
 
-    if TYPE_CHECKING:  # annotations of the class would be part of the keys that describe a cache
-        _store: Any  # as the program passed it
-        _entries: Entries
-        _codec: Codec
-        _codec_name: CodecName | Codec
-
-
-class MemoizeMethod(CacheParts):
-    """The method that Cache inherits."""
+    def __contains__(self, key: str) -> bool:
+        return is_live(self._reads.get(self._entries.key(key)))
 
     def memoize(
         self, *, ttl: Duration | None = None, key: Callable[..., str] | None = None
@@ -135,8 +129,10 @@ class MemoizeMethod(CacheParts):
         return decorate
 
 
-class AsyncMemoizeMethod(CacheParts):
-    """The method that AsyncCache inherits."""
+class AsyncCacheBase(BaseCache):
+    """What only AsyncCache has."""
+
+    _is_async = True
 
     def memoize(
         self,
@@ -170,7 +166,7 @@ class Results:
 
     def __init__(
         self,
-        cache: CacheParts,
+        cache: BaseCache,
         function: Callable[..., object],
         ttl: Duration | None,
         key: Callable[..., str] | None,

@@ -9,9 +9,9 @@ from typing import Any
 from dengine._api.blocking import run_blocking
 from dengine._model.arguments import MAX_KEYS, Duration, check_key_list
 from dengine._model.types import public
-from dengine.cache._base import CacheBase
 from dengine.cache._entries import LONG_KEY, deadline_after
 from dengine.cache._layout import HEADER_BYTES, is_live, read_header
+from dengine.cache._memoize import CacheBase
 from dengine.errors import TooLargeError
 
 MISSING = object()
