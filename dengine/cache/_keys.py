@@ -146,7 +146,7 @@ class Keys:
         if have_changed(variables) or not key.startswith((prefix, origin.prefix)):
             return None
         if prefix != origin.prefix or self._has_changed(origin):
-            warn_changed(self.name)
+            warn_unshared(self.name, "a value that it has captured changed while it ran")
             prefix = f"{self.name}#{digest(f'{origin.salt}{os.getpid()}')[:16]}"
             self.known = prefix, variables, origin
         self.has_run = False
@@ -215,7 +215,8 @@ class Keys:
         return self._identity(value)
 
     def _identity(self, value: object) -> str:
-        warn_unshared(self.name, type_name(value))
+        what = f"a {type_name(value)} that it has captured or was passed"
+        warn_unshared(self.name, f"its keys depend on the identity of {what}")
         return identity(value)
 
 
@@ -590,19 +591,7 @@ def contents(cell: CellType) -> object:
 
 
 @lru_cache(FUNCTIONS)
-def warn_unshared(name: str, kind: str) -> None:
+def warn_unshared(name: str, reason: str) -> None:
     log.warning(
-        "other processes cannot use the results of %s, as its keys depend on the identity of a %s "
-        "that it has captured or was passed; pass key= to memoize",
-        name,
-        kind,
-    )
-
-
-@lru_cache(FUNCTIONS)
-def warn_changed(name: str) -> None:
-    log.warning(
-        "other processes cannot use the results of %s, as a value that it has captured changed "
-        "while it ran; pass key= to memoize",
-        name,
+        "other processes cannot use the results of %s, as %s; pass key= to memoize", name, reason
     )
