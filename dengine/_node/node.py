@@ -89,7 +89,7 @@ class Node:
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._wakeup: Wakeup | None = None
         self._closed = False
-        self._snapshot_requests: list[tuple[SnapshotRequest, asyncio.Future[None]]] = []
+        self._snapshot_requests: dict[asyncio.Future[None], SnapshotRequest] = {}
         self._last_role = (0, 0, "")  # term, leader and role
         self.identity = identity_of(config)
         with opening(config.cluster.db_root_dir):
@@ -155,7 +155,7 @@ class Node:
         if self._closed:  # possibly by abandon(), before the loop resumed
             return
         self._closed = True
-        for _, ended in self._snapshot_requests:
+        for ended in self._snapshot_requests:
             ended.cancel()
         try:
             await self.connections.wait_closed()
@@ -353,20 +353,17 @@ class Node:
         if self._machines is not None:
             await self._machines.save()
         ended: asyncio.Future[None] = self.loop.create_future()
-        self._snapshot_requests.append((SnapshotRequest(self.driver, self.files), ended))
+        self._snapshot_requests[ended] = SnapshotRequest(self.driver, self.files)
+        ended.add_done_callback(self._snapshot_requests.pop)
         await ended
 
     def _check_snapshot_requests(self) -> None:
-        for each in list(self._snapshot_requests):
-            request, ended = each
+        for ended, request in self._snapshot_requests.items():
             try:
-                if not ended.done() and not request.done():
-                    continue
-                if not ended.done():  # otherwise the caller was cancelled
+                if not ended.done() and request.done():  # its caller may have been cancelled
                     ended.set_result(None)
             except StorageError as error:
                 ended.set_exception(error)
-            self._snapshot_requests.remove(each)
 
     def newest_snapshot(self) -> str:
         """Return the name of the latest snapshot in the directory, or "" if there is none."""
