@@ -41,7 +41,6 @@ SOURCES = {  # with further replacements, which are applied first
         r".* import AsyncLeaseBackend": "from dengine._api.mapping import DictOperations",
         r"AsyncLeaseBackend": "DictOperations",
     },
-    "_api/leases/requests/_async.py": {},
     "_api/stores/_async.py": {},
     "_api/takes/_async.py": {},
     "_api/backend/_async.py": {

@@ -14,7 +14,6 @@ from typing import NamedTuple, Self, TypeVar
 
 from dengine._api._async import AsyncDatabase
 from dengine._api.blocking import resolve
-from dengine._api.leases.tasks import AsyncRenewer
 from dengine._core.store.scan import Part
 from dengine._embedded.backend._async import AsyncCoreBackend
 from dengine._embedded.ranges import Range
@@ -44,8 +43,6 @@ class Leadership(NamedTuple):
 
 class BaseEngine(AsyncCoreBackend, AsyncDatabase):
     """The base class of unshared and shared engines."""
-
-    _renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer]
 
     @abstractmethod
     async def start(self) -> None: ...

@@ -14,7 +14,7 @@ import logging
 import os
 import time
 from collections.abc import Callable, Collection
-from typing import Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 from dengine._model.arguments import Duration, check_ttl
 from dengine.errors import (
@@ -25,6 +25,10 @@ from dengine.errors import (
     NoSpaceError,
     UnavailableError,
 )
+
+if TYPE_CHECKING:
+    from dengine._api.backend._async import AsyncBackend
+    from dengine._api.backend._sync import Backend
 
 log = logging.getLogger("dengine.leases")
 L = TypeVar("L", bound="BaseLease")
@@ -76,6 +80,9 @@ class BaseLease:
     The leader may start the TTL at any moment after the request was sent. The holder therefore
     counts from the time of sending, and trusts only part of the TTL. A lost lease stays lost.
     """
+
+    if TYPE_CHECKING:  # see `public`
+        _backend: Backend | AsyncBackend
 
     def __init__(self, ttl: Duration, timeout: float | None = None) -> None:
         self.ttl: float = check_ttl(ttl)

@@ -6,21 +6,18 @@ import asyncio
 import contextlib
 import os
 from abc import abstractmethod
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from dengine._api.backend._async import AsyncBackend
-from dengine._api.leases.requests._async import (
-    AsyncGrant,
-    AsyncLeaseRequests,
-    AsyncRenewerRequests,
-)
+from dengine._api.leases.requests import retry_release, send_renewal
 from dengine._api.leases.state import (
     ALREADY_USED,
     ENDED,
     RECHECK_S,
     REVOKE_TIMEOUT_S,
+    BaseLease,
     Renewals,
     ended_block,
     now,
@@ -40,7 +37,7 @@ class AsyncLeaseBackend(AsyncBackend):
 
 
 @public
-class AsyncLease(AsyncLeaseRequests):
+class AsyncLease(BaseLease):
     """A lease whose keys are deleted when its holder exits or dies. Returned by `lease`.
 
         async with client.lease(10) as lease:
@@ -59,10 +56,21 @@ class AsyncLease(AsyncLeaseRequests):
         self._cancelled = False  # this lease has cancelled the block
         self._timer: asyncio.Handle | None = None
 
+    async def keys(self) -> list[bytes]:
+        """Return the keys that are attached to the lease."""
+        return await self._backend._keys_of(self.id, self._timeout)
+
+    async def revoke(self) -> None:
+        """End the lease now and delete its keys."""
+        id = self.id
+        await self._current_renewer().drop(id)
+        await self._backend._revoke(id, self._timeout)
+        self._lose(ENDED)
+
     async def __aenter__(self) -> Self:
         return await self._enter(self._backend._grant)
 
-    async def _enter(self, grant: AsyncGrant) -> Self:
+    async def _enter(self, grant: Callable[[float, float | None], Awaitable[int]]) -> Self:
         if self._id:
             raise RuntimeError(ALREADY_USED)
         task = asyncio.current_task()
@@ -70,7 +78,9 @@ class AsyncLease(AsyncLeaseRequests):
         self._task = task
         self._loop = asyncio.get_running_loop()
         self._cancelling = task.cancelling()  # cancellations that were already pending
-        await self._create(grant)
+        sent = now()
+        self._begin(await grant(self.ttl, self._timeout), sent)
+        self._current_renewer().hold(self._id, self)
         self._timer = self._loop.call_soon(self._check_lost)  # it may already be lost
         return self
 
@@ -109,18 +119,12 @@ class AsyncLease(AsyncLeaseRequests):
             raise self._lost_error() from error
 
     async def _release(self, lost: bool) -> None:
-        await self._stop_renewing()
+        await self._current_renewer().drop(self._id)
         try:
             await self._backend._revoke(self._id, REVOKE_TIMEOUT_S if lost else self._timeout)
         except Error as error:
             if not lost:
                 await self._current_renewer().release_later(self._id, self, error)
-
-    def _start_renewing(self) -> None:
-        self._current_renewer().hold(self._id, self)
-
-    async def _stop_renewing(self) -> None:
-        await self._current_renewer().drop(self._id)
 
 
 async def _shielded(work: Coroutine[None, None, None]) -> None:
@@ -133,7 +137,7 @@ async def _shielded(work: Coroutine[None, None, None]) -> None:
         raise
 
 
-class AsyncRenewer(AsyncRenewerRequests[AsyncLease]):
+class AsyncRenewer:
     """Renews one backend's leases in one event loop, in a task that runs while any is held.
 
     Each renewal gets a further task, so that a slow one does not delay the next.
@@ -146,7 +150,7 @@ class AsyncRenewer(AsyncRenewerRequests[AsyncLease]):
     ) -> None:
         self._renewers = renewers  # of the backend; this one is among them while its task runs
         self._loop = loop
-        self.renewals = Renewals()
+        self.renewals: Renewals[AsyncLease] = Renewals()
         self._changed = asyncio.Event()
         self._wakes_at = 0.0
         self._tasks: set[asyncio.Task[None]] = set()
@@ -199,10 +203,10 @@ class AsyncRenewer(AsyncRenewerRequests[AsyncLease]):
         if due := self.renewals.due():
             self._start(self._renew(due, *self.renewals.begin(due)))
         else:
-            await self._retry_release()
+            await retry_release(self.renewals)
 
     async def _renew(self, due: dict[int, AsyncLease], sent: float, seconds: float) -> None:
-        await self._send_renewal(due, sent, seconds)
+        await send_renewal(self.renewals, due, sent, seconds)
         self._changed.set()
         for lease in due.values():
             if lease.lost:

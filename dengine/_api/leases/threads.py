@@ -13,12 +13,14 @@ from types import MethodType, TracebackType
 from typing import TYPE_CHECKING, Protocol, Self
 
 from dengine._api.backend._sync import Backend
-from dengine._api.leases.requests._sync import Grant, LeaseRequests, RenewerRequests
+from dengine._api.blocking import run_blocking
+from dengine._api.leases.requests import retry_release, send_renewal
 from dengine._api.leases.state import (
     ALREADY_USED,
     ENDED,
     RECHECK_S,
     REVOKE_TIMEOUT_S,
+    BaseLease,
     Block,
     Renewals,
     ended_block,
@@ -76,7 +78,7 @@ class LeaseBackend(Backend):
 
 
 @public
-class Lease(LeaseRequests):
+class Lease(BaseLease):
     """A lease whose keys are deleted when its holder exits or dies. Returned by `lease`.
 
         with store.lease(10) as lease:
@@ -97,15 +99,28 @@ class Lease(LeaseRequests):
         super().__init__(ttl, timeout)
         self._backend = backend
 
+    def keys(self) -> list[bytes]:
+        """Return the keys that are attached to the lease."""
+        return self._backend._keys_of(self.id, self._timeout)
+
+    def revoke(self) -> None:
+        """End the lease now and delete its keys."""
+        id = self.id
+        self._backend._renewer.drop(id)
+        self._backend._revoke(id, self._timeout)
+        self._lose(ENDED)
+
     def __enter__(self) -> Self:
         return self._enter(self._backend._grant, block_of(self))
 
-    def _enter(self, grant: Grant, block: Block) -> Self:
+    def _enter(self, grant: Callable[[float, float | None], int], block: Block) -> Self:
         """Create the lease with `grant`, and renew it until `block` has ended."""
         if self._id:
             raise RuntimeError(ALREADY_USED)
         self._block = block
-        self._create(grant)
+        sent = now()
+        self._begin(grant(self.ttl, self._timeout), sent)
+        self._backend._renewer.hold(self._id, self)
         return self
 
     @BlockExit
@@ -130,14 +145,8 @@ class Lease(LeaseRequests):
             raise self._lost_error()
         self._lose(ENDED)
 
-    def _start_renewing(self) -> None:
-        self._backend._renewer.hold(self._id, self)
 
-    def _stop_renewing(self) -> None:
-        self._backend._renewer.drop(self._id)
-
-
-class Renewer(RenewerRequests[Lease]):
+class Renewer:
     """Renews the leases of a Store or Client, in a thread that ends a second after the last one.
 
     Each renewal gets a further thread, so that a slow one does not delay the next. The renewer
@@ -153,7 +162,7 @@ class Renewer(RenewerRequests[Lease]):
 
     def _after_fork(self) -> None:
         """Begin without leases and threads."""
-        self.renewals = Renewals()
+        self.renewals: Renewals[Lease] = Renewals()
         self._inbox: queue.SimpleQueue[None] | None = None  # of the active thread
         self._threads: list[threading.Thread] = []
         self._wakes_at = 0.0
@@ -213,7 +222,7 @@ class Renewer(RenewerRequests[Lease]):
 
     def _work(self) -> None:
         if not (due := self.renewals.due()):
-            self._retry_release()
+            run_blocking(retry_release(self.renewals))
             return
         sent, timeout = self.renewals.begin(due)
         try:
@@ -222,6 +231,6 @@ class Renewer(RenewerRequests[Lease]):
             self._renew(due, sent, timeout)
 
     def _renew(self, due: dict[int, Lease], sent: float, timeout: float) -> None:
-        self._send_renewal(due, sent, timeout)
+        run_blocking(send_renewal(self.renewals, due, sent, timeout))
         if (inbox := self._inbox) is not None:
             inbox.put(None)
