@@ -18,7 +18,6 @@ from dengine.version import VERSION
 MODULES = {
     "async_leases": "dengine._api.leases.tasks",
     "async_locks": "dengine._api.locks.tasks",
-    "async_takes": "dengine._api.takes._async",
     "attachment": "dengine._shared.attachment",
     "codecs": "dengine._values.codecs",
     "config": "dengine.config",
@@ -47,7 +46,7 @@ MODULES = {
     "shared": "dengine.store._shared",
     "socket": "socket",
     "streams": "dengine._shared.streams",
-    "takes": "dengine._api.takes._sync",
+    "takes": "dengine._api.takes",
     "transact": "dengine._api.transact",
     "transactions": "dengine._api.transact._sync",
     "transactions_async": "dengine._api.transact._async",
@@ -67,12 +66,10 @@ if TYPE_CHECKING:
     from msgspec import msgpack
 
     from dengine import config
-    from dengine._api import deletions, feeds, locks, many, mirrors, once, transact
+    from dengine._api import deletions, feeds, locks, many, mirrors, once, takes, transact
     from dengine._api.leases import tasks as async_leases
     from dengine._api.leases import threads as leases
     from dengine._api.locks import tasks as async_locks
-    from dengine._api.takes import _async as async_takes
-    from dengine._api.takes import _sync as takes
     from dengine._api.transact import _async as transactions_async
     from dengine._api.transact import _sync as transactions
     from dengine._api.typed import _async as typed_async

@@ -42,7 +42,6 @@ SOURCES = {  # with further replacements, which are applied first
         r"AsyncLeaseBackend": "DictOperations",
     },
     "_api/stores/_async.py": {},
-    "_api/takes/_async.py": {},
     "_api/backend/_async.py": {
         r"return coroutine": "return run_blocking(coroutine)",
     },

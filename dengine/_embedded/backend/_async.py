@@ -55,11 +55,9 @@ class AsyncCoreBackend(AsyncBackend):
 
     def _take(self, key: bytes) -> Awaitable[bytes | None]:
         def watch(revision: int) -> AsyncWatch:
-            return self._watch(
-                (key, None, None, None), revision, True, later.async_takes.EVENT_WAIT_S
-            )
+            return self._watch((key, None, None, None), revision, True, later.takes.EVENT_WAIT_S)
 
-        return later.async_takes.take(self, key, watch)
+        return self._run(later.takes.take(self, key, watch))
 
     async def _reader(self, timeout: float | None) -> tuple[AsyncReader, bool]:
         return later.read_view.AsyncPinReader(

@@ -53,7 +53,7 @@ class CoreBackend(Backend):
         def watch(revision: int) -> Watch:
             return self._watch((key, None, None, None), revision, True, later.takes.EVENT_WAIT_S)
 
-        return later.takes.take(self, key, watch)
+        return self._run(later.takes.take(self, key, watch))
 
     def _reader(self, timeout: float | None) -> tuple[Reader, bool]:
         return later.read_view.PinReader(

@@ -88,8 +88,8 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
             state.skip_to(revision)
             return self._open_watch(
                 state,
-                lambda each: self._drive(each, later.async_takes.EVENT_WAIT_S),
-                later.async_takes.EVENT_WAIT_S,
+                lambda each: self._drive(each, later.takes.EVENT_WAIT_S),
+                later.takes.EVENT_WAIT_S,
             )
 
         with closing(WatchState((key, None, None, None), None, True, self._silence)) as state:
@@ -99,7 +99,7 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
                 raise errors.NotProposedError(f"nothing was changed, because {error}") from None
             if state.stream is None:
                 raise errors.NotProposedError("nothing was changed, because the watch has ended")
-            return await later.async_takes.take(self, key, watch)
+            return await self._run(later.takes.take(self, key, watch))
 
     # -------------------------------------------------------------------------------------- reads
     def _get(

@@ -94,7 +94,7 @@ class HttpBackend(BaseClient, Database):
                 raise errors.NotProposedError(f"nothing was changed, because {error}") from None
             if state.stream is None:
                 raise errors.NotProposedError("nothing was changed, because the watch has ended")
-            return later.takes.take(self, key, watch)
+            return self._run(later.takes.take(self, key, watch))
 
     # -------------------------------------------------------------------------------------- reads
     def _get(
