@@ -71,12 +71,12 @@ class DictOperations(LeaseBackend):
         """Delete the first key and return it with its value. Raise KeyError if there is none."""
         # All callers want the same key, so the threads of a process take turns.
         turn = later.transact.key_lock((id(self), "popitem"), threading.Lock)
-        has_turn = turn.lock.acquire(timeout=POPITEM_TURN_S)
+        has_turn = turn.acquire(timeout=POPITEM_TURN_S)
         try:
             return self._pop_first_key()
         finally:
             if has_turn:
-                turn.lock.release()
+                turn.release()
 
     def _pop_first_key(self) -> tuple[bytes, bytes]:
         conflicts = 0

@@ -14,7 +14,6 @@ from contextvars import ContextVar
 from typing import (
     TYPE_CHECKING,
     Any,
-    Generic,
     NamedTuple,
     NoReturn,
     NotRequired,
@@ -271,9 +270,7 @@ class Retries:
         self.conflicts = 0
         self.started = self.ran_at = 0.0
 
-    def on_conflict(
-        self, record: Record, new_lock: Callable[[], T], scope: object
-    ) -> KeyLock[T] | None:
+    def on_conflict(self, record: Record, new_lock: Callable[[], T], scope: object) -> T | None:
         """Count a conflict. On the first one, return the lock to hold during the retries."""
         self.conflicts += 1
         if self.conflicts > 1 or retrying.get():  # a nested call must not wait for its caller
@@ -308,22 +305,16 @@ def backoff(attempt_s: float, conflicts: int) -> float:
     return _random.uniform(0, min(attempt_s * 2 ** min(conflicts, 20), MAX_BACKOFF_S))
 
 
-class KeyLock(Generic[T]):
-    """Wraps a lock so that it can be referenced weakly."""
-
-    def __init__(self, lock: T) -> None:
-        self.lock = lock
-
-
-_key_locks: weakref.WeakValueDictionary[object, KeyLock[Any]] = weakref.WeakValueDictionary()
+_key_locks: weakref.WeakValueDictionary[object, Any] = weakref.WeakValueDictionary()
 retrying = ContextVar("retrying", default=False)
 _random = random.SystemRandom()  # a forked or seeded generator would back off in lockstep
 call_after_fork(_key_locks.clear)
 
 
-def key_lock(name: object, new_lock: Callable[[], T]) -> KeyLock[T]:
+def key_lock(name: object, new_lock: Callable[[], T]) -> T:
     """Return this process's lock of that name. It exists for as long as a caller keeps it."""
-    return _key_locks.setdefault(name, KeyLock(new_lock()))
+    lock: T = _key_locks.setdefault(name, new_lock())
+    return lock
 
 
 def not_awaitable(result: T) -> T:

@@ -140,8 +140,8 @@ async def run_async(
                 record.error = None  # its traceback refers to the record
             if key_lock := retries.on_conflict(record, asyncio.Lock, asyncio.get_running_loop()):
                 held = AsyncExitStack()
-                await held.enter_async_context(key_lock.lock)
-                held.callback(lambda _: retrying.set(False), key_lock)  # keeps the lock alive
+                await held.enter_async_context(key_lock)
+                held.callback(retrying.set, False)
                 retrying.set(True)
             await asyncio.sleep(retries.pause())
     finally:

@@ -145,8 +145,8 @@ def run(
                 record.error = None  # its traceback refers to the record
             if key_lock := retries.on_conflict(record, threading.Lock, None):
                 held = ExitStack()
-                held.enter_context(key_lock.lock)
-                held.callback(lambda _: retrying.set(False), key_lock)  # keeps the lock alive
+                held.enter_context(key_lock)
+                held.callback(retrying.set, False)
                 retrying.set(True)
             time.sleep(retries.pause())
     finally:
