@@ -22,7 +22,6 @@ from dengine._api.blocking import resolve, run_blocking
 from dengine._api.feeds import IDLE_CHECK_S, Feed, Source, State
 from dengine._api.interfaces import Watch
 from dengine._api.sets import TextSet
-from dengine._api.tasks import release_cancellation
 from dengine._model.arguments import check_consistency
 from dengine._model.types import Change, Consistency, Event, public
 from dengine._system.clock import monotonic
@@ -458,3 +457,15 @@ class AsyncMirror(BaseMirror):
             if self._task is not None and self._task.cancelling():
                 raise
             log.exception(CALLBACK_FAILED)  # something that on_change awaited was cancelled
+
+
+def release_cancellation(task: asyncio.Task[None]) -> None:
+    """Take the CancelledError from a finished task, as awaiting it would.
+
+    Until then the task keeps that error, whose traceback has frames that refer to the task.
+    """
+    from asyncio import CancelledError
+
+    if task.cancelled():
+        with suppress(CancelledError):
+            task.result()
