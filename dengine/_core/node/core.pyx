@@ -23,6 +23,8 @@ cdef str OLD_LEADER = ("its leader runs an earlier release at an old cluster ver
 
 cdef class Core:
     def __cinit__(self):
+        self.meta = Meta()
+        self.log = Log()
         self.memory = MemoryLimit()
         self.reads = Reads()
         self.results = Results()

@@ -1,6 +1,5 @@
 # Opens the core of one node from its data directory.
 from dengine._core.base.interfaces cimport Io
-from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.recovery cimport RecoveredLog
 from dengine._core.node.driver cimport Driver
 
@@ -9,9 +8,7 @@ from dengine._core.node.driver cimport Driver
 cdef Driver open_with(const Io *io, bytes directory, bint has_meta, list names, list snapshots,
                       object setup)
 
-# The individual phases, for offline tools. They do not modify an existing node's files.
-cdef int open_meta(Meta meta, const Io *io, bytes directory, bint exists, list names,
-                   object setup) except -1
-cdef RecoveredLog read_log(Driver driver, bytes directory, list names, list snapshots, object setup,
-                           list warnings)
-cdef int identify(Driver driver, RecoveredLog found, bytes directory, object setup) except -1
+# For offline tools: load the snapshot and the intact part of the log without modifying any file.
+# The caller closes the core's `log` and `meta`, also after an error.
+cdef RecoveredLog open_read_only(Driver driver, const Io *io, bytes directory, list names,
+                                 list snapshots, object setup)

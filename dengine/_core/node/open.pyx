@@ -8,7 +8,7 @@ from libc.string cimport memset
 
 from dengine._core.base.interfaces cimport MEM_FIRST, RECORD_HEADER
 from dengine._core.base.kernel cimport kernel_at
-from dengine._core.disk.log cimport Log
+from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.record cimport Record
 from dengine._core.disk.recovery cimport recover
 from dengine._core.disk.segments cimport Segments
@@ -60,8 +60,6 @@ cdef Driver open_with(const Io *io, bytes directory, bint has_meta, list names, 
     cdef Driver driver = Driver()
     cdef Core core = driver.core
     core.io = io
-    core.meta = Meta()
-    core.log = Log()
     try:
         open_meta(core.meta, io, directory, has_meta, names + snapshots, setup)
         if core.meta.refusal.witness:
@@ -72,6 +70,20 @@ cdef Driver open_with(const Io *io, bytes directory, bint has_meta, list names, 
         core.meta.close()
         raise
     return driver
+
+
+cdef RecoveredLog open_read_only(Driver driver, const Io *io, bytes directory, list names,
+                                 list snapshots, object setup):
+    cdef Core core = driver.core
+    cdef RecoveredLog found
+    core.io = io
+    core.warnings = []
+    core.meta.read_only = True
+    open_meta(core.meta, io, directory, True, [], setup)
+    found = read_log(driver, directory, names, snapshots, setup, core.warnings)
+    identify(driver, found, directory, setup)
+    core.warnings += found.warnings
+    return found
 
 
 cdef int open_log(Driver driver, bytes directory, list names, list snapshots,
@@ -322,15 +334,9 @@ def last_intact_index(files, setup) -> int:
     """Return the last index that a start with `setup.repair` would keep. Changes no entries."""
     cdef Driver driver = Driver()
     cdef Core core = driver.core
-    cdef bytes directory = fsencode(files.path)
-    cdef list names = files.names("log"), snapshots = files.names("snapshot")
-    core.io = kernel_at(files)
-    core.meta = Meta()
-    core.log = Log()
-    core.meta.read_only = True
     try:
-        open_meta(core.meta, core.io, directory, True, [], setup)
-        identify(driver, read_log(driver, directory, names, snapshots, setup, []), directory, setup)
+        open_read_only(driver, kernel_at(files), fsencode(files.path), files.names("log"),
+                       files.names("snapshot"), setup)
         return core.log.last
     finally:
         core.log.close()

@@ -5,12 +5,9 @@ from libc.string cimport memset
 
 from dengine._core.base.interfaces cimport O_ACCMODE, O_CREAT, O_RDONLY, Io, iovec
 from dengine._core.base.kernel cimport kernel, kernel_at
-from dengine._core.disk.hard_state cimport Meta
-from dengine._core.disk.log cimport Log
-from dengine._core.disk.recovery cimport RecoveredLog
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
-from dengine._core.node.open cimport identify, open_meta, read_log
+from dengine._core.node.open cimport open_read_only
 from dengine._core.snapshot.file cimport TOKENS, SnapshotHeader, SnapshotWriter
 from dengine._core.snapshot.metadata cimport engine_encode
 
@@ -49,8 +46,6 @@ def load(files, list segments, list snapshots, setup) -> Driver:
     """Recover the state as a normal open does. The driver has no open files, and cannot run."""
     cdef Driver driver = Driver()
     cdef Core core = driver.core
-    cdef bytes directory = fsencode(files.path)
-    cdef RecoveredLog found
     cdef ReadOnlyIo kept = IOS.setdefault(files.fd, ReadOnlyIo())
     cdef Io *io = &kept.io
     io[0] = kernel_at(files)[0]
@@ -59,16 +54,8 @@ def load(files, list segments, list snapshots, setup) -> Driver:
     io.unshare = no_unshare
     io.fdatasync = no_sync
     io.sync_dir = no_sync_dir
-    core.io = io
-    core.meta = Meta()
-    core.log = Log()
-    core.warnings = []
-    core.meta.read_only = True
     try:
-        open_meta(core.meta, io, directory, True, [], setup)
-        found = read_log(driver, directory, segments, snapshots, setup, core.warnings)
-        identify(driver, found, directory, setup)
-        core.warnings += found.warnings
+        open_read_only(driver, io, fsencode(files.path), segments, snapshots, setup)
         core.state.applied = core.checkpoint.base.index
         core.state.has_runner = True            # their commands are kept, but not run
         while core.state.applied < core.log.last:

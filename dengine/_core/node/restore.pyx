@@ -11,11 +11,10 @@ from libc.string cimport memset
 from dengine._core.base.interfaces cimport MEM_FIRST
 from dengine._core.base.kernel cimport kernel_at
 from dengine._core.disk.hard_state cimport Meta
-from dengine._core.disk.log cimport Log
 from dengine._core.disk.recovery cimport RecoveredLog
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
-from dengine._core.node.open cimport identify, open_meta, read_log
+from dengine._core.node.open cimport open_read_only
 from dengine._core.raft.members cimport (VOTER, VOTER_OLD, ConfigEntry, Members, encode_members,
                                          fill_member, members_decode)
 from dengine._core.snapshot.file cimport TOKENS, SnapshotHeader, SnapshotReader, SnapshotWriter
@@ -161,18 +160,8 @@ def describe(directory, setup) -> dict:
 cdef RecoveredLog read(Driver driver, object files, object setup):
     """Load the snapshot and the intact part of the log without modifying them."""
     cdef Core core = driver.core
-    cdef RecoveredLog found
-    cdef bytes directory = fsencode(files.path)
-    core.warnings = []
-    core.io = kernel_at(files)
-    core.meta = Meta()
-    core.log = Log()
-    core.meta.read_only = True
-    open_meta(core.meta, core.io, directory, True, [], setup)
-    found = read_log(driver, directory, files.names("log"), files.names("snapshot"), setup,
-                     core.warnings)
-    identify(driver, found, directory, setup)
-    core.warnings += found.warnings
+    cdef RecoveredLog found = open_read_only(driver, kernel_at(files), fsencode(files.path),
+                                             files.names("log"), files.names("snapshot"), setup)
     if core.meta.refusal.witness:
         core.warnings.append(f"node {core.meta.refusal.witness} has reported this directory as an "
                              "outdated copy; prefer that of another node")
