@@ -5,8 +5,8 @@ from libc.stdint cimport uint64_t
 from dengine._core.base.interfaces cimport OK, Outcome, Waiter
 from dengine._core.calls.engine cimport EngineBase, Mailbox
 from dengine._core.calls.future cimport PendingFuture, pending_future
-from dengine._core.http.request cimport with_idempotency_key
 from dengine._core.store.command cimport PUT, encode_put
+from dengine._core.store.txn_builder cimport with_idempotency_key
 
 from dengine._core.base.interfaces import Status
 from dengine._model.outcomes import names_by_status
@@ -58,7 +58,7 @@ def submit(EngineBase engine not None, list puts not None, list refusals not Non
         call.index = index
         call.op = PUT
         call.expires_ms = expires_ms
-        call.command = with_idempotency_key(put.idempotency_key.encode(),
-                                            encode_put(put.key_base64, put.value_base64))
+        call.command = with_idempotency_key(encode_put(put.key_base64, put.value_base64),
+                                            put.idempotency_key.encode())
         engine.submit(call, engine.timeout_us)
     return group.future

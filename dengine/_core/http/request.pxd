@@ -69,9 +69,6 @@ ctypedef struct Limits:
     bint keys                   # serve /kv on this port, in compiled code
     bint traced                 # keep `head` for each request
 
-# Wrap a command with an Idempotency-Key.
-cdef bytes with_idempotency_key(bytes idempotency, bytes command)
-
 
 cdef class RequestSink:
     # Callbacks of a RequestReader: a request is complete; the client awaits 100 Continue.

@@ -14,7 +14,6 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from libc.stdint cimport UINT64_MAX
 from libc.string cimport memchr, memcmp, memset, strncasecmp, strncmp
 
-from dengine._core.base.digest cimport digest
 from dengine._core.base.interfaces cimport EVENTUAL, LEASE, LINEARIZABLE, likely, unlikely
 from dengine._core.http.access cimport READ, WRITE, Caller
 from dengine._core.http.body cimport read_post
@@ -27,7 +26,8 @@ from dengine._core.http.response cimport (BAD_CONDITION, BAD_FRAMING, BAD_HOST, 
                                           NO_TOKEN, NO_UPGRADE, NONE, NOT_FOUND, OTHER_CLUSTER,
                                           PART_OF_VALUE, TOO_BUSY, VALUE_TOO_LARGE)
 from dengine._core.store.command cimport (EXISTS, IS_REVISION, encode_delete, encode_delete_if,
-                                          encode_keyed, encode_put, encode_put_if)
+                                          encode_put, encode_put_if)
+from dengine._core.store.txn_builder cimport with_idempotency_key
 
 from dengine._core.store.txn_builder import build_delete, build_put, check_put
 from dengine._model.outcomes import OUTCOMES
@@ -478,7 +478,7 @@ cdef class RequestReader:
             command = (encode_put(key, value) if r.condition == UNCONDITIONAL
                        else encode_put_if(key, value, compare, r.revision))
         return (command if likely(self.idempotency is None)
-                else with_idempotency_key(self.idempotency, command))
+                else with_idempotency_key(command, self.idempotency))
 
     cdef bytes txn_command(self, bytes key, bytes value, object post):
         """Build the command for a write with a TTL, lease or lock. Return None on error."""
@@ -647,11 +647,6 @@ cdef bint is_idempotency_key(bytes value) noexcept:
         if not c'!' <= p[i] <= c'~':
             return False
     return 0 < n <= 255
-
-
-cdef bytes with_idempotency_key(bytes idempotency, bytes command):
-    """The command's digest is included so that reuse of the key for another write is detected."""
-    return encode_keyed(command, digest(idempotency, 16) + digest(command, 8))
 
 
 cdef bint equals_word(bytes value, bytes word) noexcept:

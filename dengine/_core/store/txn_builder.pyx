@@ -1,4 +1,7 @@
-"""Validates the arguments of a transaction and encodes it. See txn_builder.pxd."""
+"""Validates the arguments of a transaction and encodes it.
+
+Arguments are validated as they are read, so a malformed command is never proposed.
+"""
 from datetime import timedelta
 from reprlib import Repr
 
@@ -6,7 +9,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from cpython.dict cimport PyDict_Next
 from cpython.long cimport PyLong_AsLongLongAndOverflow, PyLong_CheckExact
 from cpython.object cimport PyObject
-from libc.stdint cimport uint16_t
+from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 
@@ -53,6 +56,17 @@ cdef dict FIELDS = {
 
 
 cdef class TxnBuilder:
+    """Writes one command, part by part, in the layout of txn_codec.pxd."""
+
+    cdef char *data
+    cdef size_t size
+    cdef size_t capacity
+    cdef size_t header_at       # offset of the current TxnHeader
+    cdef int part               # current part: 0 comparisons, 1 `then`, 2 `otherwise`
+    cdef size_t part_at
+    cdef uint32_t count         # comparisons and operations
+    cdef uint8_t flags          # TIMED and TOUCHES, as the operations so far require them
+
     def __dealloc__(self):
         free(self.data)
 
@@ -244,8 +258,8 @@ cdef int compare_fence(TxnBuilder builder, object fence) except -1:
     return 0
 
 
-def with_idempotency_key(bytes command not None, bytes idempotency not None) -> bytes:
-    """Add an Idempotency-Key to a command. Equal commands count as the same request."""
+cpdef bytes with_idempotency_key(bytes command, bytes idempotency):
+    """The command's digest is included so that reuse of the key for another write is detected."""
     return encode_keyed(command, digest(idempotency, 16) + digest(command, 8))
 
 

@@ -8,7 +8,6 @@ from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, MISSING, NOT_PRO
 from dengine._core.disk.preallocation cimport Segment
 from dengine._core.disk.record cimport ENTRY_SWITCH, ENTRY_SWITCH3, ENTRY_TICK
 from dengine._core.disk.segments cimport offset_of
-from dengine._core.http.request cimport with_idempotency_key
 from dengine._core.node cimport inbound as frames
 from dengine._core.node.driver cimport Driver
 from dengine._core.raft.members cimport ConfigEntry, slot_in
@@ -26,6 +25,7 @@ from dengine._core.store.idempotency cimport CHUNK, PinnedResults, Idempotency, 
 from dengine._core.store.kv cimport KV
 from dengine._core.store.leases cimport Leases
 from dengine._core.store.txn_codec cimport TIME_BYTES
+from dengine._core.store.txn_builder cimport with_idempotency_key
 from tests.campaigns.sim.disk_tracker cimport crc_of, entry_of, needs_switch
 from tests.campaigns.sim.events cimport EV_CLIENT
 from tests.campaigns.sim.leases cimport Table
@@ -201,7 +201,7 @@ cdef class Session:
         if x.kind != GET and <int>c.draw(100) < c.keyed_percent:
             c.keys_used += 1
             x.keyed = True
-            x.command = with_idempotency_key(b"%d" % c.keys_used, x.command)
+            x.command = with_idempotency_key(x.command, b"%d" % c.keys_used)
         elif c.session_percent and x.kind != GET and <int>c.draw(100) < c.session_percent:
             self.sequence += 1
             x.keyed = True
@@ -345,7 +345,7 @@ cdef class Cluster(AdminCluster):
         c.value = value
         c.command = encode_put(key, value)
         if idempotency is not None:
-            c.command = with_idempotency_key(idempotency, c.command)
+            c.command = with_idempotency_key(c.command, idempotency)
             c.keyed = True
         c.repeated = repeated
         c.expires_ms = expires_ms
@@ -369,7 +369,7 @@ cdef class Cluster(AdminCluster):
         cdef Client c = self.new_client(node, key, LOCK, 0, timeout_us)
         c.command = writes.lock(key, key, lease, ttl_ms / 1000.0).command
         if idempotency is not None:
-            c.command = with_idempotency_key(idempotency, c.command)
+            c.command = with_idempotency_key(c.command, idempotency)
             c.keyed = True
         return self.submit(c)
 

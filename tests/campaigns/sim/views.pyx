@@ -11,7 +11,6 @@ from dengine._core.base.histogram cimport (Histogram, count, count_instant, coun
 from dengine._core.base.kernel cimport kernel
 from dengine._core.disk.record cimport record_check, record_encode
 from dengine._core.disk.worker cimport Worker
-from dengine._core.http.request cimport with_idempotency_key
 from dengine._core.raft.members cimport Members, encode_members, fill_member, members_decode
 from dengine._core.raft.messages cimport Message
 from dengine._core.raft.quorum cimport Config, quorum_has, quorum_value
@@ -24,6 +23,7 @@ from dengine._core.snapshot.window cimport PIECE, PieceRequest, Window, note_arr
 from dengine._core.store.batch cimport CREATED, Changes
 from dengine._core.store.command cimport (BATCH, DELETE, GRANT, LOCK, REGISTER, REVOKE, Command,
                                           command_decode, take_change)
+from dengine._core.store.txn_builder cimport with_idempotency_key
 
 
 # ------------------------------------------------------------------------------------------ times
@@ -125,7 +125,7 @@ def client_session_of(bytes data not None):
 
 def keyed(bytes command not None, bytes key not None):
     """Add an Idempotency-Key to the command, as the HTTP server does."""
-    return with_idempotency_key(key, command)
+    return with_idempotency_key(command, key)
 
 
 def encode_record(uint64_t term, uint64_t index, uint8_t kind, bytes payload not None,
