@@ -1,10 +1,12 @@
 """Waiting for watch events in threads and asyncio tasks. store/watchers builds the events."""
 from cpython.exc cimport PyErr_CheckSignals
-from libc.stdint cimport uint8_t
+from libc.stdint cimport uint8_t, uint64_t
 
-from dengine._core.calls.engine cimport Mailbox
+from dengine._core.calls.engine cimport EngineBase, Mailbox
 from dengine._core.calls.future cimport pending_future
+from dengine._core.calls.store cimport LocalStore
 from dengine._core.store.command cimport text
+from dengine._core.store.watchers cimport Watcher
 
 import threading
 from contextlib import suppress
@@ -39,6 +41,10 @@ cdef object unavailable_error(str reason):
 
 
 cdef class ThreadWatcher(Watcher):
+    cdef LocalStore store
+    cdef uint64_t timeout_us    # per `next` call
+    cdef list sleepers          # the lock that each waiting thread is blocked on
+
     def __cinit__(self):
         self.sleepers = []
 
@@ -111,6 +117,9 @@ cdef class ThreadWatcher(Watcher):
 
 
 cdef class TaskWatcher(Watcher):
+    cdef EngineBase engine
+    cdef list waiters           # (mailbox, future) of each waiting task
+
     def __init__(self, EngineBase engine not None, key, prefix, start, end, since, uint8_t detail):
         engine.check()
         self.engine = engine
