@@ -5,7 +5,7 @@ import random
 from dengine._core.store.kv import KV
 from tests.campaigns.sim.bench_snapshot import LIMITS, ReaderBench, WriterBench, put
 from tests.campaigns.sim.disk import Disk
-from tests.campaigns.sim.store import check
+from tests.campaigns.sim.store import check, remove, store
 
 PAGE, FRAME_HEADER = 4096, 16
 NAME = "snapshot/0000000000000005.snap"
@@ -21,7 +21,7 @@ def store_of(seed: int, keys: int, value_bytes: int) -> tuple[KV, list[Entry]]:
         key = b"%05d" % rng.randrange(2 * keys)
         revision += 1
         if key in model and rng.random() < 0.5:
-            kv.remove(key)
+            remove(kv, key)
             del model[key]
             continue
         create, version = (model[key][2], model[key][4] + 1) if key in model else (revision, 1)
@@ -49,7 +49,7 @@ def several() -> tuple[Disk, KV, bytes]:
     """Like `small`, but with three engine frames and several store frames."""
     disk, kv = Disk(1, 128 << 10), KV()
     for n in range(40):
-        kv.store(b"%d" % n, bytes(LIMITS["frame"] // 8))
+        store(kv, b"%d" % n, bytes(LIMITS["frame"] // 8))
     WriterBench(
         disk, "snapshot", kv, b"".join(bytes([n]) * LIMITS["frame"] for n in range(3))
     ).run()

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from dengine.errors import FormatError, InvariantError
 from tests.campaigns.sim.slices import Slices, delete, delete_if, put, put_if
-from tests.campaigns.sim.store import check
+from tests.campaigns.sim.store import check, lookup
 from tests.campaigns.sim.views import encode_batch
 
 BUCKET_KEYS = 384
@@ -83,7 +83,7 @@ def test_hash_table_grows_between_prefetch_and_put() -> None:
     mixed = [put(key, b"new") for pair in zip(new, old * 11, strict=True) for key in pair]
     slices.apply(mixed)  # ten keys move with each split
     assert contents(slices) == dict.fromkeys(old + new, b"new")
-    assert slices.kv.lookup(old[0]) == (b"new", 1, slices.kv.revision - 2 * BUCKET_KEYS + 2, 12)
+    assert lookup(slices.kv, old[0]) == (b"new", 1, slices.kv.revision - 2 * BUCKET_KEYS + 2, 12)
 
 
 def test_colliding_keys_stay_distinct() -> None:
@@ -94,7 +94,7 @@ def test_colliding_keys_stay_distinct() -> None:
     assert contents(slices) == {a: b"4", b: b"5"}
     slices.apply([delete(a), put(b, b"6"), put(a, b"7"), delete(b), put(a, b"8")])
     assert contents(slices) == {a: b"8"}
-    assert slices.kv.lookup(a) == (b"8", 8, 10, 2)
+    assert lookup(slices.kv, a) == (b"8", 8, 10, 2)
 
 
 def test_pinned_view_is_unaffected_by_apply() -> None:

@@ -12,30 +12,31 @@ from tests.support.cluster import ROOT
 LEAKY_TESTS = """
 import ctypes
 from dengine._core.store.kv import KV
+from tests.campaigns.sim.store import store
 
 KEPT = []
 
-def store():
+def filled():
     kv = KV()
-    kv.store(b"key", b"value")
+    store(kv, b"key", b"value")
     return kv
 
 def test_all_is_freed():
-    assert store().count == 1
+    assert filled().count == 1
 
 def test_freed_by_the_collector():
-    cycle = [store()]
+    cycle = [filled()]
     cycle.append(cycle)
 
 def test_kept():
-    KEPT.append(store())
+    KEPT.append(filled())
 
 def test_leaked():
-    ctypes.pythonapi.Py_IncRef(ctypes.py_object(store()))
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(filled()))
 
 def test_freed_again():
     KEPT.clear()
-    assert store().count == 1
+    assert filled().count == 1
 """
 
 

@@ -11,7 +11,7 @@ import tests.campaigns.sim.store  # noqa: F401 - the child processes need it com
 LEAKS = """
 import ctypes, gc, random
 from dengine._core.store.kv import KV
-from tests.campaigns.sim.store import blocks, bytes_used, check, limit_allocations
+from tests.campaigns.sim.store import blocks, bytes_used, check, limit_allocations, remove, store
 
 class Info(ctypes.Structure):
     # uordblks, bytes in use, is the eighth of ten
@@ -28,7 +28,7 @@ def churn():
         growing = step % 10_000 < 5_000
         try:
             limit_allocations(rng.randrange(20))
-            kv.store(key, bytes(rng.randrange(80))) if growing else kv.remove(key)
+            store(kv, key, bytes(rng.randrange(80))) if growing else remove(kv, key)
         except MemoryError:
             pass
         if step % 500 == 0:
@@ -39,9 +39,9 @@ def churn():
     for order in (1, -1):                       # leaves are emptied beside full ones
         kv = KV()
         for n in range(3_000):
-            kv.store(b"%016d" % n, b"")
+            store(kv, b"%016d" % n, b"")
         for n in range(3_000)[::order]:
-            kv.remove(b"%016d" % n)
+            remove(kv, b"%016d" % n)
 
 churn()
 gc.collect()
@@ -71,14 +71,14 @@ DROPPED = """
 import os
 from pathlib import Path
 from dengine._core.store.kv import KV
-from tests.campaigns.sim.store import blocks
+from tests.campaigns.sim.store import blocks, store
 
 def resident():
     return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") >> 20
 
 before, kv = resident(), KV()
 for n in range(200_000):
-    kv.store(b"%016d" % n, b"v" * (n % 100))
+    store(kv, b"%016d" % n, b"v" * (n % 100))
 pin, full = kv.pin(), resident()
 del kv
 held = blocks()
@@ -102,6 +102,7 @@ GROWING = """
 import os, random
 from pathlib import Path
 from dengine._core.store.kv import KV
+from tests.campaigns.sim.store import store
 
 def resident():
     return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") >> 20
@@ -112,7 +113,7 @@ last = [rng.randrange(20) for _ in range(40_000)]
 for step in range(20):                          # each value grows to a random size
     for n in rng.sample(range(40_000), 40_000):
         if step <= last[n]:
-            kv.store(b"%08d" % n, values[step])
+            store(kv, b"%08d" % n, values[step])
 print(resident() - before, sum(128 + 64 * step for step in last) >> 20)
 """
 
@@ -129,17 +130,18 @@ def test_growing_values_cause_bounded_fragmentation() -> None:
 THRASHING = """
 from resource import RUSAGE_SELF, getrusage
 from dengine._core.store.kv import KV
+from tests.campaigns.sim.store import remove, store
 
 kv, most = KV(), 0
 for n in range(200):                            # each round has a different arena fill level
     before = getrusage(RUSAGE_SELF).ru_minflt
     for _ in range(100):
-        kv.store(b"x", bytes(2000))
-        kv.store(b"y", bytes(3000))
-        kv.remove(b"x")
-        kv.remove(b"y")
+        store(kv, b"x", bytes(2000))
+        store(kv, b"y", bytes(3000))
+        remove(kv, b"x")
+        remove(kv, b"y")
     most = max(most, getrusage(RUSAGE_SELF).ru_minflt - before)
-    kv.store(b"f%d" % n, bytes(16 + 31 * n))
+    store(kv, b"f%d" % n, bytes(16 + 31 * n))
 print(most)
 """
 

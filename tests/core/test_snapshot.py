@@ -16,7 +16,7 @@ from dengine._core.store.kv import KV
 from dengine.errors import CorruptionError, FormatError, InvariantError, StorageError
 from tests.campaigns.sim.bench_snapshot import LIMITS, ReaderBench, WriterBench, entries, put
 from tests.campaigns.sim.disk import CALL_NAMES, Disk
-from tests.campaigns.sim.store import check, limit_allocations
+from tests.campaigns.sim.store import check, limit_allocations, lookup, remove, store
 from tests.core.small_snapshots import (
     FRAME_HEADER,
     NAME,
@@ -62,8 +62,8 @@ def test_round_trip(seed: int, tmp_path: Path) -> None:
         assert (twin.revision, twin.digest()) == (kv.revision, kv.digest())
     for n in range(500):  # the loaded store behaves like the original
         for each in (kv, twin):
-            each.store(b"%05d" % (n * 7), b"after")
-            each.remove(b"%05d" % (n * 11))
+            store(each, b"%05d" % (n * 7), b"after")
+            remove(each, b"%05d" % (n * 11))
     check(twin)
     assert twin.digest() == kv.digest()
 
@@ -72,21 +72,23 @@ def test_round_trip(seed: int, tmp_path: Path) -> None:
 def test_a_table_of_several_regions_is_loaded(value_bytes: int) -> None:
     disk, kv, rng = Disk(1, 16 << 20), KV(), random.Random(1)
     for n in range(120_000):
-        kv.store(b"%06d" % n, rng.randbytes(value_bytes))
+        store(kv, b"%06d" % n, rng.randbytes(value_bytes))
     WriterBench(disk, "snapshot", kv, b"").run()
     twin = loaded(disk, f"snapshot/{snapshot_name(5)}")[0]
     check(twin)
-    assert all(twin.lookup(key) == kv.lookup(key) for key in (b"%06d" % n for n in range(120_001)))
+    assert all(
+        lookup(twin, key) == lookup(kv, key) for key in (b"%06d" % n for n in range(120_001))
+    )
 
 
 @pytest.mark.long
 def test_smallest_and_largest_keys_and_values() -> None:
     disk, kv, rng = Disk(1, 64 << 20), KV(), random.Random(1)
     for key in (b"k" * LIMITS["key"], b"\0", b"\0\0", b"\xff" * LIMITS["key"]):
-        kv.store(key, b"")
+        store(kv, key, b"")
     for n in range(3):
-        kv.store(b"large%d" % n, rng.randbytes(LIMITS["value"]))
-        kv.store(b"larger%d" % n, bytes(LIMITS["value"]))
+        store(kv, b"large%d" % n, rng.randbytes(LIMITS["value"]))
+        store(kv, b"larger%d" % n, bytes(LIMITS["value"]))
     WriterBench(disk, "snapshot", kv).run()
     twin, engine = loaded(disk)
     assert entries(twin) == entries(kv)
@@ -98,7 +100,7 @@ def test_empty_store() -> None:
     disk = Disk()
     assert WriterBench(disk, "snapshot", KV()).run() == 4  # create, footer, verify, rename
     twin, engine = loaded(disk)
-    assert (len(twin), twin.revision, engine) == (0, 0, b"")
+    assert (twin.count, twin.revision, engine) == (0, 0, b"")
 
 
 def test_header_describes_the_contents() -> None:
@@ -122,7 +124,7 @@ def test_header_describes_the_contents() -> None:
         "term": 11,
         "crc": 12,
         "revision": kv.revision,
-        "keys": len(kv),
+        "keys": kv.count,
         "engine_bytes": 6,
     }
     reader.close()
@@ -140,9 +142,9 @@ def test_snapshot_reflects_the_state_at_its_start(seed: int) -> None:
         for _ in range(400):
             key = b"%05d" % rng.randrange(8000)
             if rng.random() < 0.3:
-                kv.remove(key)
+                remove(kv, key)
             else:
-                kv.store(key, rng.randbytes(rng.randrange(600)))
+                store(kv, key, rng.randbytes(rng.randrange(600)))
     twin, _ = loaded(disk)
     assert entries(twin) == model
     assert (twin.digest(), twin.revision) == (digest, revision)
@@ -157,8 +159,8 @@ def test_thread_writes_a_snapshot_while_the_store_changes(tmp_path: Path) -> Non
     thread.start()
     n = 0
     while thread.is_alive():
-        kv.store(b"%05d" % (n % 8000), b"new")
-        kv.remove(b"%05d" % (n * 7 % 8000))
+        store(kv, b"%05d" % (n % 8000), b"new")
+        remove(kv, b"%05d" % (n * 7 % 8000))
         n += 1
     thread.join()
     assert entries(loaded(None, f"{tmp_path}/{snapshot_name(5)}")[0]) == model
@@ -168,7 +170,7 @@ def test_thread_writes_a_snapshot_while_the_store_changes(tmp_path: Path) -> Non
 def test_work_per_step_and_memory_are_bounded() -> None:
     kv, disk = KV(), Disk(1, 24 << 20)
     for n in range(160):
-        kv.store(b"%d" % n, random.Random(n).randbytes(100 << 10))
+        store(kv, b"%d" % n, random.Random(n).randbytes(100 << 10))
     tracemalloc.start()
     WriterBench(disk, "snapshot", kv).run()
     ReaderBench(disk, NAME).run()
@@ -218,7 +220,7 @@ def test_trailing_bytes_are_ignored() -> None:
         for into in (None, KV()):
             ReaderBench(disk, NAME, into).run()
         assert into is not None
-        assert len(into) == len(kv) > 0
+        assert into.count == kv.count > 0
 
 
 @pytest.mark.parametrize("make", [small, several])

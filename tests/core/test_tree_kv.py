@@ -15,7 +15,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from dengine._core.store.kv import KV, Pin
 from dengine.errors import TooLargeError
-from tests.campaigns.sim.store import bytes_used, check, limit_allocations
+from tests.campaigns.sim.store import bytes_used, check, limit_allocations, lookup, remove, store
 
 FANOUT = 32
 BUCKET_KEYS = 384
@@ -56,17 +56,17 @@ class Store(RuleBasedStateMachine):
         if key in self.model:
             created, version = self.model[key][1], self.model[key][3] + 1
         self.model[key] = (value, created, self.revision, version)
-        assert self.kv.store(key, value) == self.revision
-        self.twin.store(key, value)
-        assert self.kv.lookup(key) == self.model[key]
+        assert store(self.kv, key, value) == self.revision
+        store(self.twin, key, value)
+        assert lookup(self.kv, key) == self.model[key]
 
     @rule(key=keys)
     def remove(self, key: bytes) -> None:
         existed = self.model.pop(key, None) is not None
         self.revision += existed
-        assert self.kv.remove(key) is existed
-        self.twin.remove(key)
-        assert self.kv.lookup(key) is None
+        assert remove(self.kv, key) is existed
+        remove(self.twin, key)
+        assert lookup(self.kv, key) is None
 
     @rule(first=st.integers(0, 350), count=st.integers(1, 120), step=st.sampled_from([1, -1]))
     def store_a_run(self, first: int, count: int, step: int) -> None:
@@ -124,7 +124,7 @@ class Store(RuleBasedStateMachine):
     @invariant()
     def matches_model(self) -> None:
         check(self.kv)
-        assert len(self.kv) == len(self.model)
+        assert self.kv.count == len(self.model)
         assert self.kv.revision == self.revision
         for pin, expected, revision, digest in self.pins:
             assert contents(pin) == expected
@@ -132,7 +132,7 @@ class Store(RuleBasedStateMachine):
 
     def teardown(self) -> None:
         assert self.kv.digest() == self.twin.digest()
-        assert {key: self.kv.lookup(key) for key in self.model} == self.model
+        assert {key: lookup(self.kv, key) for key in self.model} == self.model
 
     def sorted_items(self) -> list[tuple[bytes, bytes]]:
         return sorted((key, entry[0]) for key, entry in self.model.items())
@@ -153,7 +153,7 @@ def unlimited_memory() -> Iterator[None]:
 def filled(order: list[int], value: bytes = b"v") -> KV:
     kv = KV()
     for n in order:
-        kv.store(number(n), value)
+        store(kv, number(n), value)
     return kv
 
 
@@ -165,42 +165,42 @@ def shuffled(n: int, seed: int = 1) -> list[int]:
 
 def test_empty() -> None:
     kv = KV()
-    assert kv.lookup(b"") is None
-    assert kv.remove(b"") is False
-    assert (len(kv), kv.revision) == (0, 0)
+    assert lookup(kv, b"") is None
+    assert remove(kv, b"") is False
+    assert (kv.count, kv.revision) == (0, 0)
     assert contents(kv.pin()) == []
     check(kv)
 
 
 def test_only_changes_increment_the_revision() -> None:
     kv = KV()
-    assert kv.store(b"a", b"1") == 1
-    assert kv.store(b"a", b"1") == 2
-    assert kv.remove(b"missing") is False
-    assert kv.lookup(b"a") == (b"1", 1, 2, 2)
-    assert kv.remove(b"a") is True
+    assert store(kv, b"a", b"1") == 1
+    assert store(kv, b"a", b"1") == 2
+    assert remove(kv, b"missing") is False
+    assert lookup(kv, b"a") == (b"1", 1, 2, 2)
+    assert remove(kv, b"a") is True
     assert kv.revision == 3
-    assert kv.store(b"a", b"2") == 4
-    assert kv.lookup(b"a") == (b"2", 4, 4, 1)  # a recreated key has a new create_revision
+    assert store(kv, b"a", b"2") == 4
+    assert lookup(kv, b"a") == (b"2", 4, 4, 1)  # a recreated key has a new create_revision
 
 
 def test_oversized_keys_and_values_are_rejected() -> None:
     kv = KV()
-    assert kv.store(b"k" * 4096, b"v" * (16 << 20)) == 1
+    assert store(kv, b"k" * 4096, b"v" * (16 << 20)) == 1
     for key, value in ((b"k" * 4097, b""), (b"", b"v" * ((16 << 20) + 1))):
         with pytest.raises(TooLargeError, match="key or value is too large"):
-            kv.store(key, value)
-    assert (kv.revision, len(kv)) == (1, 1)
+            store(kv, key, value)
+    assert (kv.revision, kv.count) == (1, 1)
 
 
 @pytest.mark.parametrize("size", [0, 1, 63, 64, 65, 72, 73, 200])
 @pytest.mark.parametrize("pinned", [False, True])
 def test_overwrite_with_a_different_size(size: int, pinned: bool) -> None:
     kv = KV()
-    kv.store(b"0123456789abcdef", b"o" * 64)
+    store(kv, b"0123456789abcdef", b"o" * 64)
     pins = [kv.pin()] if pinned else []
-    kv.store(b"0123456789abcdef", b"n" * size)
-    assert kv.lookup(b"0123456789abcdef") == (b"n" * size, 1, 2, 2)
+    store(kv, b"0123456789abcdef", b"n" * size)
+    assert lookup(kv, b"0123456789abcdef") == (b"n" * size, 1, 2, 2)
     assert [contents(pin) for pin in pins] == [[(b"0123456789abcdef", b"o" * 64)]] * pinned
     check(kv)
 
@@ -226,9 +226,9 @@ def test_random_churn_keeps_memory_bounded(seed: int) -> None:
             key = number(rng.randrange(20_000))
             if len(oracle) < target:
                 oracle[key] = rng.randbytes(rng.randrange(20))
-                kv.store(key, oracle[key])
+                store(kv, key, oracle[key])
             else:
-                assert kv.remove(key) is (oracle.pop(key, None) is not None)
+                assert remove(kv, key) is (oracle.pop(key, None) is not None)
         check(kv)
         assert contents(kv.pin()) == sorted(oracle.items())
         # Per key: the item, its share of a node a third full, and of a table that never shrinks.
@@ -256,13 +256,13 @@ def test_keys_that_share_their_beginnings(shared: int) -> None:
     for target in (3_000, 100, 1_500, 3, 200, 0):
         pin, pinned = kv.pin(), sorted(model)
         for key in rng.sample(pinned, max(len(model) - target, 0)):
-            assert kv.remove(key)
+            assert remove(kv, key)
             model.remove(key)
         while len(model) < target:
             model.add(key := any_key())
             if len(model) % 100 == 0:
-                failures_until_done(kv, partial(kv.store, key, b""))
-            kv.store(key, some(rng.randrange(30)))
+                failures_until_done(kv, partial(store, kv, key, b""))
+            store(kv, key, some(rng.randrange(30)))
         check(kv)
         for view, expected in ((pin, pinned), (kv.pin(), sorted(model))):
             assert [key for key, _ in view.scan()] == expected
@@ -282,8 +282,8 @@ def test_removing_everything_leaves_nothing(order: str) -> None:
     if order != "random":
         doomed.sort(reverse=order == "descending")
     for n in doomed:
-        assert kv.remove(number(n)) is True
-    assert (len(kv), contents(kv.pin())) == (0, [])
+        assert remove(kv, number(n)) is True
+    assert (kv.count, contents(kv.pin())) == (0, [])
     check(kv)
     assert contents(pin) == expected
     assert bytes_used(kv) < 3_000 * 36  # the table
@@ -295,11 +295,11 @@ def test_sparse_leaves_merge_with_either_neighbour(step: int) -> None:
     kv = filled(list(range(n)))
     for key in range(n)[::step]:
         if key % FANOUT:
-            kv.remove(number(key))
+            remove(kv, number(key))
     check(kv)
     sparse = bytes_used(kv)
     for key in range(0, n, FANOUT):
-        kv.remove(number(key))
+        remove(kv, number(key))
     nodes = sparse - bytes_used(kv) - 200 * 72
     assert nodes < 200 / 10 * (8 + 16 * FANOUT + 72)  # ten items in a leaf, not one
 
@@ -313,9 +313,9 @@ def test_pins_are_stable_and_can_be_released_in_any_order() -> None:
         key = number(rng.randrange(700))
         if rng.random() < 0.6:
             oracle[key] = b"%d" % step
-            kv.store(key, oracle[key])
+            store(kv, key, oracle[key])
         elif oracle.pop(key, None) is not None:
-            kv.remove(key)
+            remove(kv, key)
         if step % 100 == 0:
             pins.append((kv.pin(), sorted(oracle.items())))
         if len(pins) > 12:
@@ -331,7 +331,7 @@ def test_scan_keeps_its_pinned_view() -> None:
     kv = filled(list(range(1_000)))
     scan = kv.pin().scan(start=number(500))
     for n in range(1_000):
-        kv.remove(number(n))
+        remove(kv, number(n))
     del kv
     gc.collect()
     assert [key for key, _ in scan] == [number(n) for n in range(500, 1_000)]
@@ -353,8 +353,8 @@ def test_pin_is_readable_on_another_thread_while_the_store_changes() -> None:
     thread.start()
     n = 0
     while thread.is_alive() or n < 20_000:
-        kv.store(number(n % 20_000), b"y" * 20)
-        kv.remove(number((n * 7919) % 20_000))
+        store(kv, number(n % 20_000), b"y" * 20)
+        remove(kv, number((n * 7919) % 20_000))
         n += 1
     thread.join()
     assert found == [expected] * 3
@@ -365,9 +365,9 @@ def test_digest_depends_only_on_the_history() -> None:
     def history(last: bytes = b"v", extra: bool = False) -> int:
         kv = filled(list(range(100)))
         if extra:
-            kv.store(b"x", b"")
-            kv.remove(b"x")
-        kv.store(number(50), last)
+            store(kv, b"x", b"")
+            remove(kv, b"x")
+        store(kv, number(50), last)
         return kv.digest()
 
     assert history() == history()
@@ -409,10 +409,10 @@ def siphash_1_3(k0: int, k1: int, data: bytes) -> int:
 def test_digest_is_a_chain_of_siphash_1_3() -> None:
     kv = KV()
     for n in range(60):
-        kv.store(b"k" * (n % 31), b"v" * n)
+        store(kv, b"k" * (n % 31), b"v" * n)
     digest = kv.revision
     for key, value in kv.pin().scan():
-        _, created, modified, version = kv.lookup(key) or (b"", 0, 0, 0)
+        _, created, modified, version = lookup(kv, key) or (b"", 0, 0, 0)
         head = b"".join(x.to_bytes(8, "little") for x in (created, modified, version, 0))
         digest = siphash_1_3(digest, len(key) << 32 | len(value), head + key + value)
     assert kv.digest() == digest
@@ -420,8 +420,8 @@ def test_digest_is_a_chain_of_siphash_1_3() -> None:
 
 def test_digest_depends_on_the_key_value_boundary() -> None:
     one, other = KV(), KV()
-    one.store(b"ab", b"c")
-    other.store(b"a", b"bc")
+    store(one, b"ab", b"c")
+    store(other, b"a", b"bc")
     assert one.digest() != other.digest()
 
 
@@ -439,7 +439,7 @@ def test_chosen_keys_do_not_collide() -> None:
     for family in families:
         kv = KV()
         for key in family:
-            kv.store(key, b"")
+            store(kv, key, b"")
         check(kv)
         assert overhead(kv) < 4_000 * 48
 
@@ -471,8 +471,8 @@ def test_failed_allocation_changes_nothing(size: int, pinned: bool) -> None:
     failures = 0
     for n in [2 * size, *(rng.randrange(2 * size + 1) for _ in range(6))]:
         pins = [(kv.pin(), contents(kv.pin()))] if pinned else []
-        failures += failures_until_done(kv, partial(kv.store, number(n), b"w" * 40))
-        failures += failures_until_done(kv, partial(kv.remove, number(n)))
+        failures += failures_until_done(kv, partial(store, kv, number(n), b"w" * 40))
+        failures += failures_until_done(kv, partial(remove, kv, number(n)))
         assert all(contents(pin) == expected for pin, expected in pins)
     assert failures >= 7
 
@@ -488,9 +488,9 @@ def test_rejects_non_bytes() -> None:
     kv = KV()
     wrong: Any
     for wrong in (None, "text", 1, bytearray(b"key")):
-        for call in (kv.lookup, kv.remove, partial(kv.store, b""), lambda key: kv.store(key, b"")):
+        for call in (lookup, remove, partial(store, value=b""), lambda kv, x: store(kv, b"", x)):
             with pytest.raises(TypeError):
-                call(wrong)
+                call(kv, wrong)
         for arguments in ({"prefix": wrong}, {"start": wrong}):
             with pytest.raises(TypeError):
                 kv.pin().scan(**arguments)

@@ -28,7 +28,7 @@ from dengine.errors import (
     OutOfMemoryError,
     TooLargeError,
 )
-from tests.campaigns.sim.store import limit_allocations
+from tests.campaigns.sim.store import limit_allocations, lookup
 from tests.support.engines import others, run, three, until
 from tests.support.processes import WAIT_S, in_fork
 
@@ -58,7 +58,7 @@ def test_all_changes_share_one_revision(store: Store, tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s") as again:
         assert dict(again) == want | {b"k": b"after"}
         assert again.revision == 4
-        assert [again._driver.core.kv.lookup(key)[1:] for key in (b"k", "schlüssel".encode())] == [
+        assert [lookup(again._driver.core.kv, key)[1:] for key in (b"k", "schlüssel".encode())] == [
             (3, 4, 3),
             (3, 3, 1),
         ]

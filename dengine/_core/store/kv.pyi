@@ -13,13 +13,6 @@ class KV:
     @property
     def count(self) -> int:
         """The number of keys."""
-    def store(self, key: bytes, value: bytes) -> int:
-        """Set `key` to `value`, and return the new revision."""
-    def lookup(self, key: bytes) -> tuple[bytes, int, int, int] | None:
-        """Return (value, create_revision, mod_revision, version), or None for a missing key."""
-    def remove(self, key: bytes) -> bool:
-        """Delete `key`, and return whether it existed."""
-    def __len__(self) -> int: ...
     def pin(self) -> Pin:
         """Return an immutable view of the current state."""
     def digest(self) -> int:

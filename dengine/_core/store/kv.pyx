@@ -9,7 +9,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcmp, memcpy, memmove, memset
 
-from dengine._core.base.interfaces cimport MAX_KEY, MAX_VALUE, unlikely
+from dengine._core.base.interfaces cimport unlikely
 from dengine._core.base.native cimport prefetch, prefetch_all
 from dengine._core.store.published cimport withdraw
 from dengine._core.store.scan cimport PAIRS, Scan, scan_of
@@ -18,7 +18,7 @@ from dengine._core.store.tree cimport (Cursor, allocate, item_bytes, item_drop, 
                                        tree_remove, tree_seek)
 
 from dengine._model.outcomes import values_too_large
-from dengine.errors import TooLargeError, out_of_memory
+from dengine.errors import out_of_memory
 
 cdef enum:
     GROUP = 32                  # keys whose cache misses overlap in `values`
@@ -57,7 +57,6 @@ cdef class KV:
         self.hint_size = 0
         return r
 
-    # ---------------------------------------------------------------- for the core
     cdef const Item *get(self, const char *key, uint32_t key_size) noexcept:
         cdef uint32_t hash = hash_of(self.seed, key, key_size)
         cdef Bucket *bucket = bucket_of(self.directory, self.depth, hash)
@@ -224,32 +223,6 @@ cdef class KV:
     cpdef uint64_t digest(self) except? 0:
         """Return a hash that is equal for stores that applied the same changes in order."""
         return digest_of(self.root, self.revision)
-
-    # ---------------------------------------------------------------- for Python
-    def store(self, bytes key not None, bytes value not None) -> int:
-        """Set `key` to `value`, and return the new revision."""
-        if len(key) > MAX_KEY or len(value) > MAX_VALUE:
-            raise TooLargeError(
-                f"key or value is too large: key of {len(key)} bytes (limit {MAX_KEY}), value of "
-                f"{len(value)} bytes (limit {MAX_VALUE})"
-            )
-        self.put(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key),
-                 PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value), 0)
-        return self.revision
-
-    def lookup(self, bytes key not None) -> tuple[bytes, int, int, int] | None:
-        """Return (value, create_revision, mod_revision, version), or None for a missing key."""
-        cdef const Item *item = self.get(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
-        if item == NULL:
-            return None
-        return value_of(item), item.create_revision, item.mod_revision, item.version
-
-    def remove(self, bytes key not None) -> bool:
-        """Delete `key`, and return whether it existed."""
-        return self.delete(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)) == 1
-
-    def __len__(self) -> int:
-        return self.count
 
     # ---------------------------------------------------------------- growth
     cdef int reserve(self, uint64_t keys) except -1:
