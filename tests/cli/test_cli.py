@@ -16,12 +16,13 @@ import pytest
 from click.testing import Result
 
 from dengine import errors
-from dengine._core.http.response import Problem, problem
+from dengine._core.http.response import Problem
 from dengine._system import logs
 from dengine.cli import kv, root
 from dengine.client._connection import RAFT
 from dengine.config import _schema
 from dengine.version import VERSION
+from tests.campaigns.sim.problems import problem
 from tests.cli.invoke import dengine
 from tests.support.cluster import free_ports
 from tests.support.fake_node import Handler, Peer, drop, hang

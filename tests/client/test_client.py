@@ -17,7 +17,7 @@ from contextlib import suppress
 import pytest
 
 from dengine import Client, errors
-from dengine._core.http.response import Problem, problem
+from dengine._core.http.response import Problem
 from dengine._core.node.peer import FAULTS
 from dengine.client._commands import kv, leases
 from dengine.client._connection import RAFT, Connection, Response, TransportError
@@ -25,6 +25,7 @@ from dengine.client._deadline import Deadline
 from dengine.client._network import UNACKNOWLEDGED_MS
 from dengine.client._response import ERRORS, retry_after, row_of
 from dengine.client._retry_state import RETRY_WINDOW_S
+from tests.campaigns.sim.problems import problem
 from tests.client.dns import fake_dns
 from tests.support.cluster import eventually, free_ports
 from tests.support.fake_node import Handler, drop, hang, serving

@@ -4,10 +4,11 @@ import json
 
 import pytest
 
-from dengine._core.http.response import Problem, problem
+from dengine._core.http.response import Problem
 from dengine._model.outcomes import OUTCOMES
 from dengine.client._connection import Response
 from dengine.client._response import parse_error
+from tests.campaigns.sim.problems import problem
 
 
 def test_sentence_that_the_last_release_parses():

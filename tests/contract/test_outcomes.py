@@ -13,10 +13,11 @@ import pytest
 import dengine
 from dengine import Engine, errors
 from dengine._core.base.interfaces import Status
-from dengine._core.http.response import NUMBERS, Problem, problem, title
+from dengine._core.http.response import NUMBERS, Problem, title
 from dengine._model.outcomes import OUTCOMES, Action, Data, OutcomeSpec, conflict, failure
 from dengine.client import Client
 from tests.campaigns.sim import outcomes
+from tests.campaigns.sim.problems import problem
 from tests.http.harness import Server, request, serving
 from tests.support.cluster import ROOT
 from tests.support.fake_node import Peer, drop

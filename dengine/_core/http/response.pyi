@@ -30,9 +30,6 @@ NUMBERS: dict[str, int]
 def title(problem: int) -> tuple[int, str]:
     """Return the HTTP status and code of a problem; (200, "ok") for NONE."""
 
-def problem(which: int, head_only: bool = False) -> bytes:
-    """Return the complete response for a problem, with Connection: close."""
-
 def head_of(writer: object, response: object, size: int | None) -> bytes:
     """Return the status line and headers of a handler's Response, for its ResponseWriter. `size` is
     the length of the body, or None if it is unknown."""

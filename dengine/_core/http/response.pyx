@@ -437,17 +437,6 @@ def title(int problem) -> tuple[int, str]:
     return ROWS[problem][:2] if problem else (200, "ok")
 
 
-def problem(int which, bint head_only=False) -> bytes:
-    """Return the complete response for a problem, with Connection: close."""
-    cdef Out out = Out(NULL, 0, 0)
-    cdef Shape shape = Shape(CLOSE, head_only, False, NULL)
-    try:
-        put_problem(&out, shape, which, 0)
-        return out.data[:out.size]
-    finally:
-        free(out.data)
-
-
 cdef int build_tables() except -1:
     cdef int i
     for i in range(128):
