@@ -223,18 +223,20 @@ cdef int put_problem(Out *out, Shape shape, int problem, uint64_t revision) exce
 
 
 cdef int put_detailed(Out *out, Shape shape, int problem, str detail, str cause="") except -1:
-    cdef bytes line, headers, body
+    cdef bytes line, headers, body = problem_json(ROWS[problem], detail, cause)
     line, headers, _ = PROBLEM_BYTES[problem]
-    status, code = ROWS[problem][:2]
-    fields = {"type": f"urn:dengine:problem:{code}", "title": REASONS[status], "status": status,
-              "detail": f"{detail}.", "code": code}
-    if cause := cause or ROWS[problem].cause:
-        fields["cause"] = cause
-    body = encode(fields)
     put_head(out, line, shape)
     put(out, headers, len(headers))
     put_length(out, b"Content-Type: application/problem+json", len(body))
     return 0 if shape.head_only else put(out, body, len(body))
+
+
+cdef bytes problem_json(object row, str detail, str cause):
+    fields = {"type": f"urn:dengine:problem:{row.code}", "title": REASONS[row.http],
+              "status": row.http, "detail": f"{detail}.", "code": row.code}
+    if cause := cause or row.cause:
+        fields["cause"] = cause
+    return encode(fields)
 
 
 cdef int put_translated(Out *out, Shape shape, int problem, str detail, object translate) except -1:
@@ -448,15 +450,10 @@ cdef int build_tables() except -1:
         pairs[i][0] = BASE64[i >> 6]
         pairs[i][1] = BASE64[i & 63]
     for i, row in ROWS.items():
-        reason = REASONS[row.http]
-        detail = row.detail().replace('"', '\\"')
-        body = (f'{{"type":"urn:dengine:problem:{row.code}","title":"{reason}","status":{row.http},'
-                f'"detail":"{detail}.","code":"{row.code}"')
-        if row.cause:
-            body += f',"cause":"{row.cause}"'
+        body = problem_json(row, row.detail(), "").removesuffix(b"}")
         headers = "Cache-Control: no-store\r\n" + row.headers + (
             f"Retry-After: {row.wait_s}\r\n" if row.wait_s else "")
-        PROBLEM_BYTES[i] = STATUS_LINES[row.http], headers.encode(), body.encode()
+        PROBLEM_BYTES[i] = STATUS_LINES[row.http], headers.encode(), body
     for i, name in names_by_status(Status.__members__).items():
         PROBLEM_OF[i] = NUMBERS[name]
     refresh_date()
