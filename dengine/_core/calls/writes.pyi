@@ -49,9 +49,6 @@ def add(key: Bytes, n: int = 1, ttl: Duration | None = None) -> Write[int]:
 def txn_result(succeeded: bool, revision: int, number: int, results: list[Any] | None) -> TxnResult:
     """Create a TxnResult faster than its constructor does."""
 
-def signed(number: int) -> int:
-    """Interpret an unsigned 64-bit number from the core as signed."""
-
 def batch(command: bytes, if_revisions: Mapping[Bytes, int], fence: Fence | None) -> Write[int]:
     """Make a BATCH command conditional on revisions and a fence. Its result is the revision."""
 

@@ -178,10 +178,7 @@ def add(key, n=1, ttl=None):
 
 
 def sum_result(raw):
-    return signed(raw[2])
-
-
-def signed(number):
+    number = raw[2]                             # unsigned in the core
     return number - 2**64 if number >= 2**63 else number
 
 
@@ -230,14 +227,10 @@ cdef int raise_failed_compare(object raw, object fence, list conditions) except 
     if fence is not None:
         if position == 0:
             name, token = fence_of(fence)
-            raise fence_error(key_bytes(name), token, raw.revision)
+            raise fence_error(text(name), token, raw.revision)
         position -= 1
     key, revision = conditions[position]
-    raise conflict(key_bytes(key), revision or 0, raw.revision)
-
-
-cdef bytes key_bytes(object key):
-    return key.encode() if isinstance(key, str) else bytes(key)
+    raise conflict(text(key), revision or 0, raw.revision)
 
 
 # -------------------------------------------------------------------------------- transactions
