@@ -1,13 +1,3 @@
-from enum import IntEnum
-
-class Status(IntEnum):
-    """The result of a request. dengine/_model/outcomes.py describes each value."""
-
-    OK = ...
-
-class Waiter: ...
-class Link: ...
-
 class Work:
     """An incremental task that runs in a background thread."""
 

@@ -174,6 +174,10 @@ def has_private_locks(int fd) -> bool:
 
 
 def hold_until_exit(size_t address) -> bool:
+    """Hold a robust futex in these five words. Return whether the kernel will mark it at exit.
+
+    It replaces the thread's list of robust mutexes; store/published.pxd gives the reason.
+    """
     cdef RobustFutex *futex = <RobustFutex *>address
     futex[0] = RobustFutex(syscall(SYS_gettid), &futex.head, &futex.entry,
                            <char *>&futex.owner - <char *>&futex.entry, NULL)

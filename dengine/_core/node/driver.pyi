@@ -13,16 +13,12 @@ class Driver:
 
     loop: asyncio.AbstractEventLoop | None
     mark: Mark | None
-    on_results: Callable[[], None] | None
-    on_commands: Callable[[], object] | None
     on_fatal: Callable[[Exception], None] | None
     on_role: Callable[[], None] | None
     def snapshot_ended(self, work: Work) -> None:
         """Report that a snapshot thread has finished `work`."""
     def resume(self) -> None:
         """Continue applying entries after backpressure. May be called from any thread."""
-    @property
-    def in_step(self) -> bool: ...
     @property
     def core(self) -> Core: ...
     @property
@@ -31,8 +27,6 @@ class Driver:
     def membership(self) -> Membership: ...
     @property
     def snapshots(self) -> Snapshots: ...
-    @property
-    def steps(self) -> int: ...
     def stop_outdated(self, witness: int) -> int:
         """Stop because that node knows a later state of this directory, and refuse all starts."""
     def run(self) -> int:

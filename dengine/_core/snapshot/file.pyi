@@ -8,13 +8,5 @@ def has_foreign_header(path: str) -> bool:
 def snapshot_name(index: int) -> str:
     """Return the file name of the snapshot that covers the log up to `index`."""
 
-def sort_names(names: list[str]) -> tuple[list[str], list[str]]:
-    """Return (snapshots, newest first; removable files: all but the newest two, and leftovers)."""
-
 class SnapshotWriter(Work):
     """Writes one pinned generation of the store, step by step."""
-
-    def step(self) -> bool:
-        """Write or verify one frame. Return False once the snapshot is complete and durable."""
-    def close(self) -> None:
-        """Release resources and remove the file if it is unfinished."""
