@@ -27,6 +27,14 @@ from os import fsdecode
 cdef enum:
     WINDOW = 4 << 20            # bytes read at once, or one record that is larger
 
+ctypedef struct Payload:        # decoded; the record's kind says which fields are set
+    Command command
+    Members members
+    uint64_t jump, clock_ms, horizon_ms
+    const char *renewed_ids
+    size_t renewed
+    uint32_t version
+
 PAGE = PAGE_BYTES
 SEGMENT_DATA = DATA_AT
 # Size of each struct. No checksum covers the rest of its page.
@@ -229,6 +237,7 @@ cdef class Reader:
         cdef const Record *r = <const Record *>at
         cdef size_t i
         cdef int bad
+        cdef Payload payload
         if self.offset + sizeof(r.length) > self.size:
             self.fault = RECORD_END
             return self.fault
@@ -236,7 +245,7 @@ cdef class Reader:
                                   self.term, self.crc)
         if self.fault != RECORD_OK:
             return self.fault
-        bad = payload_fault(at)
+        bad = payload_decode(at, &payload)
         if bad and not self.bad_payload:
             self.bad_payload = r.index
             self.bad_payload_at = self.offset
@@ -254,54 +263,45 @@ cdef class Reader:
         return RECORD_OK
 
 
-cdef int payload_fault(const char *record) noexcept nogil:
+cdef int payload_decode(const char *record, Payload *p) noexcept nogil:
     """Return 0 if the payload is valid, -1 if it is malformed, or NEWER_FORMAT."""
     cdef const Record *r = <const Record *>record
+    cdef const char *data = record + RECORD_HEADER
     cdef size_t n = r.length - RECORD_HEADER
-    cdef Command c
-    cdef Members m
-    cdef uint64_t jump, clock, horizon
-    cdef const char *ids
-    cdef size_t count
-    cdef uint32_t version
     if is_switch(r.kind):
-        return switch_decode(record + RECORD_HEADER, n, &version) or (
-            NEWER_FORMAT if version > LIVE_VERSION else 0)
+        return switch_decode(data, n, &p.version) or (
+            NEWER_FORMAT if p.version > LIVE_VERSION else 0)
     if r.kind == ENTRY_TICK:
-        return tick_decode(record + RECORD_HEADER, n, &clock, &horizon)
+        return tick_decode(data, n, &p.clock_ms, &p.horizon_ms)
     if r.kind == ENTRY_RENEWAL:
-        return renewal_decode(record + RECORD_HEADER, n, &clock, &horizon, &ids, &count)
+        return renewal_decode(data, n, &p.clock_ms, &p.horizon_ms, &p.renewed_ids, &p.renewed)
     if r.kind == ENTRY_COMMAND:
-        return command_decode(record + RECORD_HEADER, n, &c)
+        return command_decode(data, n, &p.command)
     if r.kind == ENTRY_CONFIG:
-        return members_decode(record + RECORD_HEADER, n, &m)
-    return jump_decode(record + RECORD_HEADER, n, &jump) if n else 0
+        return members_decode(data, n, &p.members)
+    return jump_decode(data, n, &p.jump) if n else 0
 
 
 cdef dict decoded(const char *record, uint64_t offset):
     """Return a record's fields. Keys and addresses are bytes; values are omitted."""
     cdef const Record *r = <const Record *>record
-    cdef Command c
-    cdef Members m
-    cdef uint64_t jump, clock, horizon
-    cdef const char *ids
-    cdef size_t count
-    cdef uint32_t version
+    cdef Payload p
+    cdef Command *c = &p.command
+    cdef const Members *m = &p.members
     out = {"index": r.index, "term": r.term, "kind": KINDS[r.kind], "flags": r.flags,
            "length": r.length, "offset": offset}
-    if payload_fault(record):
+    if payload_decode(record, &p):
         out["payload"] = "cannot be decoded"
     elif r.kind == ENTRY_COMMAND:
-        command_decode(record + RECORD_HEADER, r.length - RECORD_HEADER, &c)
         out.update(op=OPS[c.op], session=c.session, sequence=c.sequence, floor=c.floor)
         if c.op == REGISTER:
             out.update(node=c.node, incarnation=c.incarnation, nonce=c.nonce)
         elif c.op == BATCH:
-            out["changes"] = changes_of(&c)
+            out["changes"] = changes_of(c)
         elif c.op == GRANT:
             out.update(lease=c.lease, ttl_ms=c.ttl, clock_ms=c.time_ms)
         elif c.op == LOCK:
-            out.update(change_of(&c), lease=c.lease, ttl_ms=c.ttl, clock_ms=c.time_ms)
+            out.update(change_of(c), lease=c.lease, ttl_ms=c.ttl, clock_ms=c.time_ms)
         elif c.op == REVOKE:
             out["lease"] = c.lease
         elif c.op == COMPACT:
@@ -313,28 +313,22 @@ cdef dict decoded(const char *record, uint64_t offset):
         elif c.op == TOKEN:
             out.update(token=c.key[:c.key_size], bytes=c.value_size)
         elif c.op != UPGRADE:
-            out.update(change_of(&c))
+            out.update(change_of(c))
         if c.keyed and not c.in_session:
             out["idempotency"] = f"{c.idempotency[0]:016x}{c.idempotency[1]:016x}"
     elif r.kind == ENTRY_CONFIG:
-        members_decode(record + RECORD_HEADER, r.length - RECORD_HEADER, &m)
         out["promise_ms"] = m.min_timeout_ms
         out["members"] = [
             {"id": m.id[i], "incarnation": m.incarnation[i], "flags": m.flags[i],
              "address": m.address[i][:m.address_size[i]]} for i in range(m.count)]
     elif r.kind == ENTRY_TICK:
-        tick_decode(record + RECORD_HEADER, r.length - RECORD_HEADER, &clock, &horizon)
-        out.update(clock_ms=clock, horizon_ms=horizon)
+        out.update(clock_ms=p.clock_ms, horizon_ms=p.horizon_ms)
     elif r.kind == ENTRY_RENEWAL:
-        renewal_decode(record + RECORD_HEADER, r.length - RECORD_HEADER, &clock, &horizon, &ids,
-                       &count)
-        out.update(clock_ms=clock, horizon_ms=horizon, renewed=count)
+        out.update(clock_ms=p.clock_ms, horizon_ms=p.horizon_ms, renewed=p.renewed)
     elif is_switch(r.kind):
-        switch_decode(record + RECORD_HEADER, r.length - RECORD_HEADER, &version)
-        out["level"] = version
+        out["level"] = p.version
     elif r.length > RECORD_HEADER:
-        jump_decode(record + RECORD_HEADER, r.length - RECORD_HEADER, &jump)
-        out["jump"] = jump
+        out["jump"] = p.jump
     return out
 
 
