@@ -1,13 +1,8 @@
 """Growable arrays and the memory reserve. See memory.pxd."""
 from libc.stdlib cimport free, malloc, realloc
+from posix.mman cimport MAP_ANONYMOUS, MAP_FAILED, MAP_PRIVATE, PROT_READ, PROT_WRITE, mmap, munmap
 
 from dengine.errors import out_of_memory
-
-cdef extern from "<sys/mman.h>" nogil:
-    void *mmap(void *at, size_t n, int protection, int flags, int fd, long offset)
-    int munmap(void *at, size_t n)
-    int PROT_READ, PROT_WRITE, MAP_PRIVATE, MAP_ANONYMOUS
-    void *MAP_FAILED
 
 cdef extern from * nogil:
     """
