@@ -88,34 +88,33 @@ class Address:
             connection.close()
 
     def release(self, connection: Connection[Address]) -> None:
-        """End a request, and keep its connection if that is reusable.
-
-        Reuse is LIFO, so surplus connections expire.
-        """
-        idle = self.idle
-        if not (connection.fully_sent and connection.keep_alive and connection.idle is idle):
+        """End a request, and keep its connection if that is reusable."""
+        if not (connection.fully_sent and connection.keep_alive):
             connection.close()
             return
-        self.busy.discard(connection)
         connection.body.clear()
         connection.request = b""
         connection.response = None
-        now = connection.last_activity
-        idle.append(connection)
-        try:
-            while now - idle[0].last_activity > MAX_IDLE_S:
-                idle.pop(0).close()
-        except IndexError:
-            pass
+        self.add_idle(connection, connection.last_activity)
 
     def hand_over(self, connection: Connection[Address], now: float) -> None:
         """Leave a connection that is still being opened to a request that follows at once."""
         connection.last_activity = now + HAND_OVER_S - MAX_IDLE_S
-        if connection.idle is self.idle:
-            self.busy.discard(connection)
-            self.idle.append(connection)
-        else:
-            connection.close()
+        self.add_idle(connection, now)
+
+    def add_idle(self, connection: Connection[Address], now: float) -> None:
+        """Add a connection to its pool. Reuse is LIFO, so surplus connections expire.
+
+        Another thread may close the address at any time, so that is checked afterwards.
+        """
+        self.busy.discard(connection)
+        idle = connection.idle
+        idle.append(connection)
+        try:
+            while idle is not self.idle or now - idle[0].last_activity > MAX_IDLE_S:
+                idle.pop(0).close()
+        except IndexError:
+            pass
 
     def close(self) -> None:
         """Close the idle connections. Busy ones are closed when they are released."""

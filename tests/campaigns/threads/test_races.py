@@ -76,6 +76,16 @@ def test_write_keeps_its_deadline_while_another_thread_discards_it(peer):
     assert None not in carried
 
 
+def test_connection_that_is_released_while_its_client_closes_is_closed(url):
+    for point in switch_points("Address.add_idle"):
+        with dengine.Client(url, WAIT_S) as client:
+            client.get("key")
+            [connection] = client._endpoints[0].addresses[0].idle
+            with point(client.close):
+                client.get("key")
+        assert connection.sock.fileno() == -1
+
+
 def test_watch_is_closed_while_its_reader_ends(url):
     def read():
         watch._lock.release()
