@@ -48,10 +48,10 @@ PROBE_S = 300.0
 # It runs in a new interpreter, so that nothing has been imported or allocated before.
 ATTACH = """
 import sys, time
-import dengine.store._shared    # imports are not timed here, but in benchmarks.startup
-from dengine import open
+import dengine
+dengine.preload()    # imports are not timed here, but in benchmarks.startup
 started = time.perf_counter()
-with open(sys.argv[1], strategy="MemFirst", shared=True) as store:
+with dengine.open(sys.argv[1], strategy="MemFirst", shared=True) as store:
     store[b"0"]
     print(time.perf_counter() - started)
 """
