@@ -34,6 +34,7 @@ EXPECTED = (
             "leader -> follower",
         )
     ),
+    "machines: start from a saved state",
     "kill",
     "clean stop",
     "power cut",

@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 
 import dengine
+from dengine._core.calls.machine_loop import CommandContext
 from dengine._core.calls.machines import attach_runner, build_command, get_machine_log
 from dengine._machines.runner import Runner
 from dengine._machines.state import log
@@ -25,6 +26,7 @@ MS = 1000
 SAVED_BYTES = 1500  # of commands, before the state is saved and they are dropped
 ROUNDS = 10_000
 FAIL_EVERY = 50  # one command in this many fails, which makes every node reload
+RECORD_EVERY = 4  # after one command in this many, its node records the outcomes so far
 NAME = "book"
 
 
@@ -93,23 +95,23 @@ class Machines:
         if cluster.nodes[node].alive:
             entry, number = f"e{len(self.submitted)}", self.random.randrange(100)
             args = msgspec.msgpack.encode((entry, number))
-            self.submitted.append(
-                (
-                    entry,
-                    number,
-                    cluster.machine_command(
-                        node,
-                        build_command(
-                            key_of(NAME, "write", 1),
-                            args,
-                            False,
-                            1 + cluster.now_us // 1000,
-                            1 + self.random.getrandbits(63),
-                        ),
-                    ),
-                )
-            )
+            client = self.send(node, key_of(NAME, "write", 1), args)
+            self.submitted.append((entry, number, client))
+            if self.random.randrange(RECORD_EVERY) == 0:
+                self.record_outcomes(node)
         cluster.at(1 + self.random.randrange(20 * MS), self.submit)
+
+    def record_outcomes(self, node: int) -> None:
+        """A saved state replaces its commands only once the log has their outcomes."""
+        runner = self.runners[node]
+        if runner.settled == runner.verdicts.confirmed and (record := runner.outcomes()):
+            key, _, args = CommandContext().enter(record)
+            self.send(node, key, args)
+
+    def send(self, node: int, key: bytes, args: bytes) -> Any:
+        """Submit a command with the simulator's time and seed, and return its client."""
+        at_ms, seed = 1 + self.cluster.now_us // 1000, 1 + self.random.getrandbits(63)
+        return self.cluster.machine_command(node, build_command(key, args, False, at_ms, seed))
 
     def check(self, replay: Replay, nodes: list[int]) -> None:
         states = {node: self.runners[node].dump() for node in nodes}
