@@ -7,6 +7,7 @@ import math
 import sys
 from collections import Counter
 from contextlib import contextmanager
+from copy import copy
 
 import pytest
 
@@ -145,6 +146,15 @@ def test_search_for_the_leader_stays_in_the_cluster(hosts, resolver, back_after_
 def test_client_moves_only_to_the_leader_that_its_node_names():
     with client_in(world := World(1), [f"192.0.2.{n}" for n in (3, 2)]) as client:
         world.recreate(world.nodes[1], 0)  # the other cluster's leader has the same ID as ours
+        busy(world, client, 10)
+    assert {server for _, server in world.requests} == {world.nodes[2]}
+
+
+def test_client_does_not_move_to_a_deposed_leader():
+    with client_in(world := World(1), [f"192.0.2.{n}" for n in (3, 2)]) as client:
+        deposed = world.nodes[1]
+        deposed.cluster = copy(world.own)  # its outdated view
+        deposed.cluster.leader = deposed.id
         busy(world, client, 10)
     assert {server for _, server in world.requests} == {world.nodes[2]}
 

@@ -1643,9 +1643,7 @@ MUTANTS = {
     704: Mutant(
         "a write is retried after the nodes have forgotten its key",
         "Clients",
-        (
-            "tests/client/test_simulated.py::test_writes_are_applied_as_reported_and_only_by_the_own_cluster",
-        ),
+        ("tests/client/test_async_client.py::test_no_retry_is_sent_after_the_loop_was_blocked",),
     ),
     705: Mutant(
         "a retry that is delayed while it connects is still sent",
@@ -1674,9 +1672,7 @@ MUTANTS = {
     709: Mutant(
         "a refusal counts as final although the proxy has tried another node",
         "Clients",
-        (
-            "tests/client/test_simulated.py::test_writes_are_applied_as_reported_and_only_by_the_own_cluster",
-        ),
+        ("tests/client/test_client.py::test_outcome_is_unknown_if_a_proxy_may_have_retried",),
     ),
     710: Mutant(
         "a client connects to a host's old address without a lookup",
@@ -1714,9 +1710,7 @@ MUTANTS = {
     715: Mutant(
         "a client moves to any node that says that it leads",
         "Clients",
-        (
-            "tests/client/test_simulated.py::test_client_moves_only_to_the_leader_that_its_node_names",
-        ),
+        ("tests/client/test_simulated.py::test_client_does_not_move_to_a_deposed_leader",),
     ),
     716: Mutant(
         "a client's `transact` reads with the nodes' default consistency",
