@@ -93,6 +93,13 @@ def test_a_row_that_a_commit_has_expired_is_stored_whole(store, session):
     assert store.typed("v/", Invoice)["k"].total == 2
 
 
+def test_storing_an_expired_row_does_not_load_its_related_rows(store, session):
+    row = session.get(Invoice, 1)
+    session.commit()
+    store.typed("v/", Invoice)["k"] = row
+    assert "lines" not in vars(row)
+
+
 def test_a_view_refuses_related_rows(store):
     with pytest.raises(dengine.errors.ArgumentError, match="lines` would be lost"):
         store.typed("v/", Invoice)["k"] = Invoice(lines=[Line(text="tea")])

@@ -1443,7 +1443,7 @@ MUTANTS = {
     1425: Mutant(
         "refreshing an expired row loads its relationships",
         "Python values",
-        ("tests/values/test_rows.py::test_memoize_loads_only_what_the_model_declares",),
+        ("tests/values/test_rows.py::test_storing_an_expired_row_does_not_load_its_related_rows",),
     ),
     1426: Mutant(
         "a state machine decodes an iterable differently from 0.6",
