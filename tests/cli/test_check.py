@@ -130,6 +130,18 @@ def test_check_reports_a_running_node_without_disturbing_it(tmp_path: Path) -> N
     assert run("check", tmp_path / "d").stdout.splitlines()[0].endswith("not in use")
 
 
+def test_each_term_begins_with_an_entry_that_counts_only_once_synced(tmp_path: Path) -> None:
+    """Committing or ending a recovery relies on that entry, so it must not be a switch entry."""
+    for _ in range(3):
+        dengine.open(tmp_path, strategy="MemFirst").close()
+    kinds: dict[int, list[str]] = {}
+    for row in map(json.loads, run("log", "dump", tmp_path, "--json").stdout.splitlines()):
+        if row["type"] == "record":
+            kinds.setdefault(row["term"], []).append(row["kind"])
+    assert [each[0] for each in kinds.values()] == ["config", "noop", "noop"]
+    assert "switch" in kinds[max(kinds)]
+
+
 @pytest.mark.long
 def test_check_and_dump_of_cluster_nodes(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
@@ -462,7 +474,7 @@ def test_dump_prints_meta_segments_and_records(directory: Path) -> None:
     assert text.count(" (newest: all entries up to here are durable)") == 1
     records = [line.split() for line in lines if " bytes at " in line]
     assert [int(words[0]) for words in records] == list(range(1, KEYS + 5))
-    assert [words[3] for words in records[:4]] == ["config", "switch", "noop", "command"]
+    assert [words[3] for words in records[:4]] == ["config", "noop", "switch", "command"]
     assert 'minimum election timeout 600 ms, members 1 "127.0.0.1:9081" incarnation ' in text
     assert 'put session 0 sequence 1 floor 1 key "key 00" value 5 bytes' in text
     assert f'delete session 0 sequence {KEYS + 1} floor {KEYS + 1} key "key 00"' in text

@@ -43,7 +43,7 @@ from dengine.errors import Error, InvariantError, LockedError, StorageError, out
 cdef enum:
     PIECES = 8                  # maximum borrowed buffers in one append frame
     APPLY_RUN = 64 << 10        # bytes of records applied between clock checks
-    FIRST_SWITCH_INDEX = 2      # in a new cluster, right after its configuration
+    FIRST_SWITCH_INDEX = 3      # in a new cluster, after its configuration and first no-op
     MAX_WARNINGS = 100          # maximum unread warnings
     MAX_STALL = 8               # election timeouts; a leader then steps down in any case
     MAX_LAG = 3                 # election timeouts; followers that took longer were probably away
@@ -572,8 +572,9 @@ cdef class Driver:
     cdef int begin_term(self) except -1:
         """Append the term's no-op, preceded by the initial configuration during bootstrap.
 
-        Below the live cluster version, a switch entry comes first too, so that all that this leader
-        appends is applied at that version. If the log already has one, it changes nothing.
+        Below the live cluster version, a switch entry follows at once, so that all later entries
+        are applied at that version. If the log already has one, it changes nothing. It must not
+        begin the term: it can be acknowledged before it is synced, and has no revision jump.
         """
         cdef Core core = self.core
         cdef bytes payload
@@ -584,12 +585,12 @@ cdef class Driver:
             index = core.log.append(core.raft.term, ENTRY_CONFIG, payload, len(payload))
             self.membership.adopt(ConfigEntry(index, payload))
             n += 1
+        payload = encode_jump(self.jump) if core.raft.elected_by_all else b""
+        core.log.append(core.raft.term, ENTRY_NOOP, payload, len(payload))
         if core.has_old_version():
             payload = encode_switch(LIVE_VERSION)
             core.log.append(core.raft.term, ENTRY_SWITCH5, payload, len(payload))
             n += 1
-        payload = encode_jump(self.jump) if core.raft.elected_by_all else b""
-        core.log.append(core.raft.term, ENTRY_NOOP, payload, len(payload))
         return core.raft.term_begun(n)
 
     cdef int save(self) except -1:

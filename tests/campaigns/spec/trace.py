@@ -219,6 +219,8 @@ class Recorder:
         if now.noop == 0:
             return
         terms = observe.terms(self.c.nodes[i])
+        if now.term > 1:  # a switch entry may follow the no-op, as an ordinary proposal
+            now = now._replace(noop=terms.index(now.term) + 1)
         if node.role != "l":
             self.emit("Win", i)
             node.log = terms[: now.noop]
