@@ -129,7 +129,7 @@ def to_output(source: str, timeout: float, allow_stale: bool) -> None:
             out.write(chunk)
             out.flush()
         except OSError as error:
-            discard_output()
+            discard_output(sys.stdout)
             raise errors.StorageError(
                 "the backup is incomplete and must be discarded: cannot "
                 f"write to standard output: {error.strerror}"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import sys
 from collections.abc import Generator, Iterable
 from contextlib import closing
 from functools import partial
@@ -87,7 +88,7 @@ def export(prefix: str, endpoint: str | Store, timeout: float, *, keys_only: boo
                 "--dir DIR to read a data directory, and > FILE to write a file"
             )
         return
-    discard_output()
+    discard_output(sys.stdout)
     print_error(f"the export is incomplete: {why}")
     click.get_current_context().exit(status)
 

@@ -10,7 +10,7 @@ import os
 import stat
 import sys
 from contextlib import suppress
-from typing import TYPE_CHECKING, BinaryIO
+from typing import TYPE_CHECKING, BinaryIO, TextIO
 
 import click
 
@@ -70,8 +70,10 @@ def console(*, wide: bool = False) -> Console:
 
 def print_error(text: str) -> None:
     """Print one line on stderr, ignoring write errors."""
-    with suppress(OSError):
+    try:
         click.echo(f"dengine: {text}", err=True)
+    except OSError:
+        discard_output(sys.stderr)
 
 
 def status_of(error: OSError) -> int:
@@ -80,15 +82,15 @@ def status_of(error: OSError) -> int:
         where = f"{os.fsdecode(error.filename)}: " if error.filename is not None else ""
         print_error(f"{where}{error.strerror or error}; check the path and its permissions")
         return 1
-    discard_output()
+    discard_output(sys.stdout)
     if error.errno not in BROKEN_PIPE:
         print_error(f"the command succeeded, but its output could not be written: {error.strerror}")
     return LOST
 
 
-def discard_output() -> None:
-    """Drop what stdout has buffered, or Python would fail to flush it again at exit."""
+def discard_output(stream: TextIO) -> None:
+    """Drop what a stream has buffered, or Python would fail to flush it again at exit."""
     with suppress(OSError, ValueError, AttributeError):
         devnull = os.open(os.devnull, os.O_WRONLY)
-        os.dup2(devnull, sys.stdout.fileno())
+        os.dup2(devnull, stream.fileno())
         os.close(devnull)

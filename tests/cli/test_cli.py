@@ -141,6 +141,7 @@ def run(*arguments: str, **streams: object) -> "subprocess.CompletedProcess[byte
     return subprocess.run(
         [sys.executable, "-m", "dengine", *arguments],
         cwd=ROOT,
+        env=os.environ | {"PYTHONUNBUFFERED": ""},  # a buffer is flushed again at exit
         timeout=20,
         **{"stderr": subprocess.PIPE, **streams},
     )
