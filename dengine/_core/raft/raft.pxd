@@ -71,7 +71,7 @@ cdef class Raft:
     cdef uint64_t saved_term                # its term; this node never reports a lower one
 
     # Leader state
-    cdef uint64_t noop                      # index of this term's no-op
+    cdef uint64_t noop                      # this term's no-op, or the switch entry after it
     cdef uint64_t lease_until_us            # lease reads are served until this time
     cdef readonly uint64_t round            # latest heartbeat round sent
     cdef readonly uint64_t confirmed        # latest round acknowledged by a quorum
