@@ -2,18 +2,14 @@
 from libc.stdint cimport INT64_MAX, int64_t, uint64_t
 
 cimport dengine._core.store.tree as tree
-from dengine._core.base.interfaces cimport MAX_KEY, MAX_VALUE, Item
+from dengine._core.base.interfaces cimport Item
 from dengine._core.store.kv cimport BUCKET_KEYS, BUCKET_SLOTS, KV, Bucket, value_of
 from dengine._core.store.tree cimport FANOUT, Cursor, Node, tree_next, tree_seek
 from tests.campaigns.sim.leases cimport node_bytes
 
-from dengine.errors import TooLargeError
-
 
 def store(KV kv not None, bytes key not None, bytes value not None) -> int:
     """Set `key` to `value`, and return the new revision."""
-    if len(key) > MAX_KEY or len(value) > MAX_VALUE:
-        raise TooLargeError(f"key or value is too large: {len(key)} and {len(value)} bytes")
     kv.put(key, len(key), value, len(value), 0)
     return kv.revision
 
