@@ -157,7 +157,7 @@ cdef class Raft:
     # Leader inputs
     cdef int propose(self, uint64_t n) except -1            # n entries were appended in this term
     cdef int retract(self, uint64_t to) except -1           # drop unreplicated entries above `to`
-    cdef int term_begun(self, uint64_t n) except -1         # n entries, ending with the no-op
+    cdef int term_begun(self, uint64_t n) except -1         # n entries: see Driver.begin_term
     cdef int read(self, uint64_t ticket, bint lease, uint64_t now_us) except -1
     # Notify the peer as soon as `index` is committed.
     cdef void want(self, int slot, uint64_t index) noexcept

@@ -171,8 +171,8 @@ cdef class Checks(DiskTracker):
         cdef uint64_t directory
         cdef uint32_t votes = 0, full_votes = 0
         cdef int i
-        if driver.core.raft.noop:
-            self.noops.put(term, driver.core.raft.noop)
+        if driver.core.raft.noop and not self.noops.get(term):
+            self.noops.put(term, noop_index(driver))
         if self.led[node] == term:
             return 0
         self.led[node] = term
@@ -366,6 +366,14 @@ cdef class Checks(DiskTracker):
 
 cdef inline uint64_t key(Driver driver, uint64_t index) except? 0:
     return driver.core.raft.terms.at(index) << 32 | <uint64_t>crc_of(driver.core.log, index)
+
+
+cdef uint64_t noop_index(Driver leader) except 0:
+    """Return where the leader's no-op must be: first in its term, or after a new configuration."""
+    cdef uint64_t index = leader.core.raft.noop     # which may be the switch entry after it
+    while leader.core.raft.terms.at(index - 1) == leader.core.raft.term:
+        index -= 1
+    return index + (entry_of(leader.core.log, index).kind == ENTRY_CONFIG)
 
 
 cdef int forget_withdrawn(Map chain, const Words *log, uint64_t kept, uint64_t term) except -1:
