@@ -2373,4 +2373,5 @@ MUTANTS = {
         "The server",
         ("tests/node/test_postponed.py::test_write_is_applied_once_if_its_token_is_changed",),
     ),
+    1609: Mutant("MemFirst: a switch entry begins a term, and counts before its sync", "Syncing"),
 }
