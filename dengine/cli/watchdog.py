@@ -102,16 +102,26 @@ def kill_all() -> None:
 
 
 class Watchdog:
-    def __init__(
-        self, channel: socket.socket, until: float, grace: float, command: list[str]
-    ) -> None:
-        """Start the command. `grace` is the time from SIGTERM to SIGKILL, in seconds."""
+    def __init__(self, channel: socket.socket, until: float, grace: float) -> None:
+        """`grace` is the time from SIGTERM to SIGKILL, in seconds."""
         self.channel = channel
         self.until = until
         self.grace = grace
         self.status: int | None = None  # the command's exit code; negative for a signal
         self.orphaned = False  # `dengine run` has exited
+        self.signals: list[int] = []  # received, but not yet forwarded
+
+    def has_expired(self) -> bool:
+        return self.orphaned or now() >= self.until - self.grace
+
+    def start(self, command: list[str]) -> bool:
+        """Start the command, or return False if the deadline passed while this process started."""
+        self.receive()
+        if self.has_expired():
+            return False
         self.command = subprocess.Popen(command, close_fds=False, preexec_fn=die_with(os.getpid()))
+        self.forward_signals()
+        return True
 
     def run(self, wakeup_fd: int) -> int:
         """Run until the command and its descendants are dead, and return EXITED or EXPIRED.
@@ -127,14 +137,16 @@ class Watchdog:
                 max(0.0, min(self.until - self.grace - now(), 1.0)),
             )
             self.receive()
+            self.forward_signals()
             self.reap(wakeup_fd)
-            if self.status is None and (self.orphaned or now() >= self.until - self.grace):
+            if self.status is None and self.has_expired():
                 how = EXPIRED
         kill_at = min(self.until, now() + self.grace)
         if signal_all(signal.SIGTERM):
             while now() < kill_at and descendants():
                 time.sleep(POLL_S)
                 self.receive()  # the deadline may now be earlier
+                self.forward_signals()
                 kill_at = min(kill_at, self.until)
                 self.reap(wakeup_fd)
             kill_all()
@@ -149,9 +161,12 @@ class Watchdog:
                     self.orphaned = True
                 elif message[0] == UNTIL_TAG:
                     _, self.until = UNTIL.unpack(message)
-                elif self.status is None:
-                    _, number = SIGNAL.unpack(message)
-                    os.kill(self.command.pid, number)
+                else:
+                    self.signals.append(SIGNAL.unpack(message)[1])
+
+    def forward_signals(self) -> None:
+        while self.signals and self.status is None:
+            os.kill(self.command.pid, self.signals.pop(0))
 
     def reap(self, wakeup_fd: int) -> None:
         with suppress(BlockingIOError):
@@ -190,12 +205,13 @@ def main() -> None:
         if signal.getsignal(number) is not signal.SIG_IGN or number == signal.SIGCHLD:
             signal.signal(number, lambda *_: None)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, FORWARDED)
+    watchdog = Watchdog(channel, float(until), float(grace))
     try:
-        watchdog = Watchdog(channel, float(until), float(grace), command)
+        started = watchdog.start(command)
     except OSError as error:
         channel.send(ENDED.pack(NOT_STARTED, error.errno or 0))
         return
-    how = watchdog.run(wakeup_fd)
+    how = watchdog.run(wakeup_fd) if started else EXPIRED
     with suppress(OSError):
         channel.send(ENDED.pack(how, watchdog.status or 0))
 

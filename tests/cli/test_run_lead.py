@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import pty
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -177,6 +178,35 @@ def test_ctrl_c_reaches_the_command_once(url: str) -> None:
     finally:
         run.kill()
         os.close(ours)
+
+
+def run_late_watchdog(messages: list[bytes], *command: str) -> tuple[int, int]:
+    """Return the report of a watchdog that finds its first deadline past, and these messages."""
+    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    with ours, theirs:
+        for message in messages:
+            ours.send(message)
+        arguments = str(theirs.fileno()), str(watchdog.now()), "0.1", *command
+        subprocess.run(
+            [sys.executable, "-I", "-S", watchdog.__file__, *arguments],
+            pass_fds=[theirs.fileno()],
+            timeout=SOON_S,
+            check=True,
+        )
+        return watchdog.ENDED.unpack(ours.recv(watchdog.ENDED.size))
+
+
+def test_late_watchdog_does_not_start_the_command() -> None:
+    """Another process may lead by then. Any attempt would be reported as NOT_STARTED."""
+    assert run_late_watchdog([], "no-such-command") == (watchdog.EXPIRED, 0)
+
+
+def test_late_watchdog_uses_the_renewals_and_signals_that_it_missed() -> None:
+    messages = [
+        watchdog.SIGNAL.pack(watchdog.SIGNAL_TAG, signal.SIGUSR1),
+        watchdog.UNTIL.pack(watchdog.UNTIL_TAG, watchdog.now() + 100),
+    ]
+    assert run_late_watchdog(messages, "sleep", "100") == (watchdog.EXITED, -signal.SIGUSR1)
 
 
 def test_watchdog_may_exit_with_a_renewal_unread() -> None:
