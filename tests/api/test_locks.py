@@ -229,6 +229,7 @@ with Client(sys.argv[1]) as client:
                     client.put("written", "too late", fence=token)
                 except errors.LeaseLostError as error:
                     print(error, flush=True)
+            sys.stdin.read()  # the renewer warns only of a lease whose block has not ended
     except errors.LeaseLostError as error:
         print(error, flush=True)
 """
@@ -250,11 +251,13 @@ def test_paused_holder_loses_the_lock(url: str) -> None:
                 assert time.monotonic() - started > 0.5
                 client.put("written", "by the next", fence=lock)
                 os.kill(first.pid, signal.SIGCONT)
-                first.stdin.write(b"\n")  # type: ignore[union-attr]
+                first.stdin.write(b"\n")
+                first.stdin.flush()
+                warning = first.stderr.readline().decode()
                 status, output, stderr = finish(first)
                 assert client.get("written") == b"by the next"
-            assert status == 0
-            assert re.fullmatch(r"lease \d+ is no longer renewed, because .*\n", stderr)
+            assert (status, stderr) == (0, "")
+            assert re.fullmatch(r"lease \d+ is no longer renewed, because .*\n", warning)
             lost, local_error, refused, end = output.splitlines()
             assert lost == "True"
             assert local_error == end
