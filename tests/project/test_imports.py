@@ -105,6 +105,7 @@ def test_short_script_imports_few_modules(tmp_path, call, most, unwanted) -> Non
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
 def test_prepared_defaults_are_those_of_the_schema(tmp_path, monkeypatch, strategy) -> None:
     monkeypatch.setattr(datadir, "random_id", lambda: 1)
+    monkeypatch.setattr(datadir, "kernel_boot_id", lambda: bytes(16))  # random under gVisor
     checked, table = single(tmp_path, strategy=strategy), default_table(str(tmp_path), strategy)
     assert table == options_of(checked, True, None).settings
     assert vars(datadir.setup_of(as_section(table))) == vars(datadir.setup_of(checked))
