@@ -210,20 +210,21 @@ class BaseMirror(Mapping[bytes, bytes]):
                 "advances only after on_change returns"
             )
         end = monotonic() + (math.inf if seconds is None else seconds)
-        pause_s = EVENT_S
+        asked: tuple[int, ...] = ()  # the revisions in the last request and its response
         while self._error is None:
             with self._lock:
                 current, count = self.revision, len(self._items)
                 is_comparable = self._generation == self._feed.source.generation()
             if current >= revision and is_comparable:
                 break
+            pause_s = IDLE_CHECK_S if current in asked else EVENT_S
             if await self._wait_for_change(current, max(0.0, min(pause_s, end - monotonic()))):
-                pause_s = EVENT_S
-            elif (left := min(end - monotonic(), ASK_S)) > 0:
+                continue
+            if (left := min(end - monotonic(), ASK_S)) > 0:
                 latest = await self._feed.unchanged_until(current, count, left)
                 if self._generation == self._feed.source.generation():
                     self._advance(latest, current)
-                pause_s = IDLE_CHECK_S
+                asked = current, latest
             else:
                 raise TimeoutError(
                     f"timed out waiting for revision {revision}; the mirror is at "

@@ -12,6 +12,7 @@ import pytest
 
 import dengine
 from dengine import Change, Engine, Event, errors
+from dengine._api import feeds, mirrors
 from dengine._core.node import status
 from dengine.errors import ClosedError
 from tests.support.cluster import eventually
@@ -47,6 +48,25 @@ def test_mirror_follows_its_prefix(tmp_path: Path) -> None:
         assert events == [Event(2, (Change(b"a/2", b"y", 2, None), Change(b"a/1", None, 2, b"x")))]
         with pytest.raises(ClosedError):
             mirror["a/2"]
+
+
+def test_wait_asks_again_if_an_event_arrives_during_its_request(store, monkeypatch):
+    ask, asked = feeds.Feed.unchanged_until, []
+
+    async def overtaken(feed, revision, count, seconds):
+        asked.append(revision)
+        if revision == first:
+            store.put("a/2", "y")
+            eventually("the event arrives", lambda: mirror.revision > first, 10)
+            store.put("b", "z")
+        return await ask(feed, revision, count, seconds)
+
+    monkeypatch.setattr(feeds.Feed, "unchanged_until", overtaken)
+    monkeypatch.setattr(mirrors, "IDLE_CHECK_S", 1000)
+    first = store.put("a/1", "x")
+    with store.mirror("a/") as mirror:
+        mirror.wait(first + 2, 10)
+    assert asked == [first, first + 1]
 
 
 def test_mirror_that_falls_behind_reports_the_difference(tmp_path: Path) -> None:
