@@ -53,7 +53,7 @@ def add_against(parser: argparse.ArgumentParser) -> None:
         return Path(text).resolve()
 
     parser.add_argument(
-        "--against", type=checkout, help="a built checkout, such as build/released/0.9"
+        "--against", type=checkout, help="a built checkout, such as build/released/0.10"
     )
 
 

@@ -4,6 +4,7 @@ import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -120,7 +121,7 @@ class Tickets(dengine.Machine):
 """
 
 
-def test_upgrade_under_load_undoes_refusals_once_no_member_has_the_previous_release(tmp_path):
+def test_state_machine_agrees_through_an_upgrade_and_a_rollback_under_load(tmp_path):
     """The padding makes the nodes compare their states at each stage."""
 
     def buy(client):
@@ -158,10 +159,11 @@ def test_upgrade_under_load_undoes_refusals_once_no_member_has_the_previous_rele
         load.result()
         return state()
 
-    def upgrade(i):
-        cluster.terminate(i)
-        cluster.trees[i] = THIS
-        cluster.restart(i)
+    def restart_as(tree, *nodes):
+        for i in nodes:
+            cluster.terminate(i)
+            cluster.trees[i] = tree
+            cluster.restart(i)
 
     settings = {"machines": {"tickets": "app:Tickets"}}
     cluster = Mixed(tmp_path, dict.fromkeys((1, 2, 3), OLD), settings=settings)
@@ -170,15 +172,10 @@ def test_upgrade_under_load_undoes_refusals_once_no_member_has_the_previous_rele
     addresses = [f"127.0.0.1:{node.http}" for node in cluster.nodes.values()]
     numbers, sold, done = itertools.count(), [], threading.Event()
     with cluster:
-        under_load(lambda: None)
-        for i in (1, 2):
-            _, tries, fields = under_load(lambda i=i: upgrade(i))
-            assert fields == 2 * tries > 2 * sold[-1]  # no field is unset, and no refusal undone
-        before, tries, fields = under_load(lambda: upgrade(3))
-        after, *counts = under_load(lambda: None)
-        new = len(after) - len(before)
-        assert counts == [tries + new, fields + new]
+        for tree, nodes in itertools.product((THIS, OLD), ([1], [2, 3])):
+            found = under_load(partial(restart_as, tree, *nodes))
+            assert [*found[1:]] == [len(sold)] * 2  # refusals are undone, and a field is unset
         cluster.kill(1, 2, 3)
         cluster.start(1, 2, 3)
-        assert state() == [after, *counts]
+        assert state() == found
     assert not [node for node in cluster.nodes.values() if "differ" in node.log.read_text()]

@@ -57,7 +57,7 @@ def main(root: Path) -> None:
         ]
         for node in nodes:
             configure(node, nodes)
-            node.start()
+            node.start(**TRUSTED)
             stack.callback(lambda node=node: node.process and node.kill())
         for node in nodes:
             wait_until_ready(node)
@@ -74,17 +74,6 @@ def main(root: Path) -> None:
 
 
 def upgrade(nodes: list[Node], progress: Callable[[], None]) -> None:
-    first, second, _ = nodes
-    first.stop()
-    first.tree = THIS
-    first.start()  # its operator has skipped the step
-    assert eventually("it exits", first.ended, WAIT_S) == 2
-    assert "set DENGINE__ACCESS__TRUSTED_NETWORK=true" in first.log.read_text()
-    progress()
-    restart(first, **TRUSTED)
-    restart(second)  # still with the previous release
-    first.tree = OLD
-    restart(first)  # a rollback
     for node in nodes:
         progress()
         node.tree = THIS

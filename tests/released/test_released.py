@@ -49,12 +49,7 @@ def test_versions_open_each_others_directories(tmp_path: Path, strategy: str, ho
 @pytest.mark.parametrize("name", ["caches", "queues", "locks", "values"])
 def test_previous_release_reads_what_this_version_stores(tmp_path: Path, name: str) -> None:
     written = run_program(THIS, name, "write", tmp_path, PREVIOUS)
-    if name == "values":  # the manual's step before a store with state machines goes back
-        run_program(THIS, name, "snapshot", tmp_path, PREVIOUS)
-    found = run_program(OLD, name, "read", tmp_path, PREVIOUS)
-    if name == "caches":  # a memoized result may be computed once more
-        found["misses"] = []
-    assert found == written
+    assert run_program(OLD, name, "read", tmp_path, PREVIOUS) == written
 
 
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])

@@ -17,7 +17,7 @@ from tests.released import versions
 from tests.released.checks import agree, check_contents
 from tests.released.content import content
 from tests.released.make import ALONE, unpacked
-from tests.released.versions import LEVEL, LEVELS, OLD, PREVIOUS, Mixed
+from tests.released.versions import LEVEL, LEVELS, Mixed
 from tests.support.cluster import eventually, request
 from tests.support.requirements import needs_program
 
@@ -100,10 +100,10 @@ def test_store_survives_a_kill_at_each_step(tmp_path, release, name):
     assert min(left_at) < LEVEL == max(left_at), "it was killed before and after the switch"
 
 
-def old_cluster(release, where, **more):
+def old_cluster(release, where):
     """Return a stopped cluster with a release's directories, and its idempotency results."""
     kept = unpacked(release, where / "kept", "n1", "n2", "n3")
-    cluster = Mixed(where, **more)
+    cluster = Mixed(where)
     for i, node in cluster.nodes.items():
         (kept / f"n{i}").rename(node.data)
     return cluster, json.loads((kept / "content.json").read_text())["cluster"]["results"]
@@ -149,23 +149,4 @@ def test_cluster_survives_a_kill_at_each_sync(tmp_path, nth, monkeypatch):
     finally:
         cluster.kill(*ALL)
     with cluster:
-        check_risen(cluster, results)
-
-
-@pytest.mark.released(PREVIOUS)
-def test_rollout_that_forgot_the_upgrade_command(tmp_path):
-    cluster, results = old_cluster("0.3", tmp_path, trees=dict.fromkeys(ALL, OLD))
-    with cluster:
-        leader = cluster.wait_leader()
-        new = cluster.nodes[leader % 3 + 1]
-        cluster.terminate(new.id)
-        del cluster.trees[new.id]
-        new.process = cluster.spawn(new.id)
-        advice = "`dengine upgrade` against the leader"
-        eventually("it says what to do", lambda: advice in new.log.read_text(), 15)
-        assert (cluster.check(new.id, "/ready"), cluster.put(new.id, "k", "v").status) == (503, 503)
-        assert advice in cli("upgrade", "--health", f"127.0.0.1:{new.health}", status=3).output
-        assert cluster.put(leader, "k", "v").status == 200
-        cli("upgrade", "--health", f"127.0.0.1:{cluster.nodes[leader].health}", status=0)
-        eventually("it is ready", lambda: cluster.check(new.id, "/ready") == 200, 15)
         check_risen(cluster, results)

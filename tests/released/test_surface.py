@@ -19,13 +19,7 @@ LISTING = PROGRAM.with_name(f"surface-{PREVIOUS}.json")
 # matches any text. The changelog must have the last word of each in backquotes. For example:
 #   "name Outcome", "error LockedError", "function *.popitem", "parameter Client.put if_match",
 #   "setting log.mmap", "command dengine upgrade", "option dengine put --ttl"
-REMOVED = [
-    "parameter Client.* if_match",
-    "parameter Client.put if_none_match",
-    "parameter Client.entry consistency",
-    "parameter *.open cache_bytes",
-    "parameter *.once kind",
-]
+REMOVED: list[str] = []
 
 
 def test_only_what_is_listed_was_removed() -> None:

@@ -18,9 +18,10 @@ from typing import Any
 from tests.support.cluster import ROOT, Cluster
 
 # The highest cluster version of each release, and of the current version.
-LEVELS = {"0.1": 1, "0.2": 2, "0.3": 3, "0.4": 4, "0.5": 4, "0.6": 5, "0.7": 5, "0.8": 5, "0.9": 5}
+LEVELS = {"0.1": 1, "0.2": 2, "0.3": 3, "0.4": 4, "0.5": 4}
+LEVELS |= dict.fromkeys(("0.6", "0.7", "0.8", "0.9", "0.10"), 5)
 LEVEL = 5
-PREVIOUS, COMMIT = "0.9", "4444f83c"
+PREVIOUS, COMMIT = "0.10", "303b256f"
 RELEASED = {PREVIOUS: ROOT / "build" / "released" / PREVIOUS}
 OLD = RELEASED[PREVIOUS]
 THIS = Path(os.environ.get("DENGINE_TREE", ROOT)).resolve()

@@ -11,6 +11,7 @@ from dengine._model.remote_errors import pack_error, unpack_error
 from dengine._shared.launch import claim
 from dengine._shared.options import check_agreement, flattened, leave_out, options_of
 from dengine.config import single
+from tests.released.versions import PREVIOUS
 from tests.shared.ledger import Ledger
 from tests.shared.processes import helpers
 from tests.support.cluster import ROOT, Cluster, request
@@ -30,7 +31,7 @@ def output_of(program, *arguments):
 
 
 def test_default_options_have_only_settings_that_the_last_release_knows(path):
-    known = json.loads((ROOT / "tests/released/surface-0.9.json").read_text())["settings"]
+    known = json.loads((ROOT / f"tests/released/surface-{PREVIOUS}.json").read_text())["settings"]
     sent = dict(flattened(options_of(single(path), True, None).settings))
     assert sent.keys() <= {*known, "machines"}, "add it to NEWER in dengine/_shared/options.py"
 

@@ -20,7 +20,7 @@ def echo(value):
 def write(directory, release):
     huey, task, scheduler = connect(directory)
     task("claimed")
-    dequeue(huey)
+    huey.dequeue()
     huey.enqueue(chord([task.s(i) for i in range(10)], task.s()))
     huey.add_schedule(task.s("scheduled"))
     work(huey, 5)
@@ -48,18 +48,8 @@ def connect(url):
     return huey, huey.task()(echo), scheduler
 
 
-def dequeue(huey):
-    """Like `huey.dequeue`, which in huey 3.6.3 does not work with the storage of 0.9."""
-    data, receipt = huey.storage.reserve()[:2]
-    if data is None:
-        return None
-    task = huey.deserialize_task(data)
-    task.receipt = receipt
-    return task
-
-
 def work(huey, count):
-    for task in islice(iter(lambda: dequeue(huey), None), count):
+    for task in islice(iter(huey.dequeue, None), count):
         huey.execute(task)
         huey.ack(task)
 

@@ -147,11 +147,6 @@ def read(directory, release):
         return found | machine.taken
 
 
-def snapshot(directory, release):
-    with dengine.open(directory, machines={"m": recorder()}) as store:
-        store.snapshot()
-
-
 def stored(store, key, kind, codec, *value):
     """Write the value, if there is one, and return what the key then holds."""
     if key.startswith("once/"):

@@ -8,7 +8,7 @@ measured. All the while, clients hold 1,000 locks, watch a key, connect and chec
 
 It is a violation if the cluster holds an election, a lock is lost, a health check fails, a
 connection is dropped, or one of those clients waits too long. With `--against`, such as
-build/released/0.9, so is less than half of that release's rate. The waits need an idle machine.
+build/released/0.10, so is less than half of that release's rate. The waits need an idle machine.
 """
 
 import argparse
