@@ -22,6 +22,7 @@ SETTINGS: dict[str, Any] = {"cluster": {"name": "dengine", "node_id": 1,
     "client_urls": [], "history_ms": 900000, "max_streams": 20000, "max_txn_ops": 128},
     "tls": {"certificate": "", "key": "", "peer_certificate": "", "peer_key": "", "authority": "",
     "client_authority": "", "client_certificates": "Optional", "mixed": False},
-    "access": {"required": False, "audit_file": ""}, "tracing": {"enabled": False}, "machines": {}}
+    "access": {"required": False, "trusted_network": False, "audit_file": ""},
+    "tracing": {"enabled": False}, "machines": {}}
 MEM_FIRST: dict[str, Any] = {"strategy": "MemFirst", "flush_policy": {"Batch": {"threshold": 10000,
     "interval_ms": 20}}, "max_unflushed_ms": 200}

@@ -62,6 +62,7 @@ MAX_DELAY_S = 1.0
 LOCKED_DELAY_S = 0.25  # between helpers while an unshared store has the directory open
 MAX_DEATHS = 3  # of helpers in a row, before their cause is reported
 NO_SOCKETS = errno.EPERM, errno.ENOSYS, errno.EAFNOSUPPORT, errno.EOPNOTSUPP  # in a sandbox
+OLDEST_RELEASE = [0, 10]  # of a node that this one can attach to
 T = TypeVar("T")
 
 
@@ -89,15 +90,14 @@ class Attachment(Pool):
         options: Options,
         wanted: dict[str, object],
         lock_timeout: float,
-        _padding: None = None,  # in the pickles that processes exchange with those of 0.9
-        closed: str = "",
+        *pickled: str,  # ends with `closed`; in the pickles of 0.10, an unused value precedes it
     ) -> None:
         LockTimeout(lock_timeout)  # validates it
         self.directory = os.path.abspath(directory)
         self.options = options
         self.wanted = wanted
         self.lock_timeout = lock_timeout
-        self.closed = closed  # the message of ClosedError, which the handle sets
+        self.closed = pickled[-1] if pickled else ""  # for ClosedError; the handle sets it
         self.cluster = ""  # the ID of the store, once attached
         self.is_served = False  # it first attached to `dengine serve`, which others restart
         self.inherited = b"", 0  # `process` and its applied index, at the fork of this process
@@ -108,7 +108,6 @@ class Attachment(Pool):
         self.first_code = self.code
         # By machine and class: the `code` that they were compared with, and the refused methods.
         self.checked: dict[tuple[str, type | None], tuple[object, Collection[str]]] = {}
-        self.sources: dict[str, str] = {}  # all that a node of 0.9 has: the hashes of its modules
         self.reload_error = ""
         self.found: os.stat_result | None = None  # the directory, when this handle first saw it
         with suppress(OSError):  # the kernel lets a read-only mount connect to a socket
@@ -132,9 +131,8 @@ class Attachment(Pool):
             (self.usable, self.cluster, self.is_served, self.has_lost_writes),
         )
 
-    def __setstate__(self, state: tuple[bool, str, bool, *tuple[bool, ...]]) -> None:
-        self.usable, self.cluster, self.is_served, *lost = state  # 0.9 leaves out a False
-        self.has_lost_writes = any(lost)
+    def __setstate__(self, state: tuple[bool, str, bool, bool]) -> None:
+        self.usable, self.cluster, self.is_served, self.has_lost_writes = state
 
     @property
     def links(self) -> list[Link]:
@@ -276,7 +274,8 @@ class Attachment(Pool):
     def _adopt(self, welcome: Welcome) -> None:
         """Check a node's process that this handle has not met, and map its memory."""
         node = json.loads(welcome.description)
-        if welcome.protocol != PROTOCOL or "terms" not in node:  # as before 0.9
+        release = [*map(int, node["version"].split(".")[:2])]
+        if welcome.protocol != PROTOCOL or release < OLDEST_RELEASE:
             raise ConfigError(
                 f"{printable(self.directory)} is open with dengine "
                 f"{node['version']}, which cannot share it with {VERSION}; close it "
@@ -300,7 +299,7 @@ class Attachment(Pool):
         self.term = terms[-1][0] if terms and options.from_directory else None
         if welcome.process != self.process:  # another thread may have been faster
             self._replace_node(memory, welcome.process)
-        self.code, self.sources = node.get("code", {}), node["sources"]
+        self.code = node.get("code", {})
         self.first_code = self.first_code or self.code
 
     def _check_recovery(self, process: bytes, terms: list[tuple[int, int]]) -> None:

@@ -101,7 +101,7 @@ class SharedMachine(MachineProxy):
 
         assert self._kind is not None
         attachment = self._attachment
-        if not attachment.sources:  # it has not met its node yet
+        if not attachment.code:  # it has not met its node yet
             in_loop = "asyncio" in sys.modules and sys.modules["asyncio"]._get_running_loop()
             attachment.connect(LOOP_WAIT_S if in_loop else timeout or CONNECT_S).shutdown()
         code = attachment.code

@@ -126,9 +126,7 @@ def check_start(kinds: dict[str, type[Machine]], state: bytes, node: int, peers:
 # --------------------------------------------------------------------------------------- calling
 def refusals(attachment: Attachment, name: str, kind: type[Machine]) -> dict[str, str]:
     """Return the reason for each method that the node must not run for this process."""
-    if (running := attachment.code.get(name)) is None:  # as with a node of 0.9
-        if attachment.sources.get(name, "") not in ("", own := sources.module_hash(kind)) and own:
-            warn_of_other_code(attachment.directory, name, attachment.sources[name])
+    if (running := attachment.code.get(name)) is None:  # the node itself rejects the call
         return {}
     keys = {each: f"{each}/{method.version}" for each, method in methods_of(kind).items()}
     different = differing(code_of(kind), running)

@@ -26,10 +26,9 @@ ESSENTIAL = (
 )
 IGNORED = ("cluster.db_root_dir", "cluster.lock_timeout_ms")
 TO_CHANGE = "the options take effect once all processes have closed the store"
-# The settings that release 0.9 lacks. Its processes reject options that have one, so each is sent
-# only if it differs from its default.
-TRUSTED = "access.trusted_network"
-NEWER: tuple[str, ...] = (TRUSTED, "access.audit_prefixes", "access.audit_values")
+# Each of these is sent only if it differs from its default. Processes of 0.10 reject options with a
+# setting that they lack. They also leave these two out, and fail to compare an empty list.
+NEWER: tuple[str, ...] = ("access.audit_prefixes", "access.audit_values")
 
 
 class Options(NamedTuple):
@@ -46,11 +45,24 @@ class Options(NamedTuple):
         """Return the settings by their dotted names, and the health port."""
         return dict(flattened(self.settings), health_port=self.health)
 
+    def unknown(self) -> list[str]:
+        """Return the names of the settings that only a later release has."""
+        return [
+            name for name, _ in flattened(self.settings) if name not in later.config_schema.FIELDS
+        ]
+
+    def known_settings(self) -> dict[str, Any]:
+        """Return a copy without the `unknown` settings, which the next helper may need again."""
+        settings: dict[str, Any] = json.loads(json.dumps(self.settings))
+        for name in self.unknown():
+            leave_out(settings, name)
+        return settings
+
     def absolute_paths(self) -> dict[str, str]:
         """Return the settings that name a file, made independent of the working directory."""
         return {
             name: os.path.join(self.cwd, value)
-            for name, value in flattened(self.settings)
+            for name, value in flattened(self.known_settings())
             if value and isinstance(value, str) and later.config_schema.FIELDS[name].range == "path"
         }
 
@@ -70,11 +82,10 @@ class Options(NamedTuple):
 
 def flattened(table: Mapping[str, object], prefix: str = "") -> Iterator[tuple[str, object]]:
     for name, value in table.items():
-        if prefix + name in later.config_schema.FIELDS:
-            yield prefix + name, value
-        else:
-            assert isinstance(value, dict), f"unknown setting {prefix}{name}"
+        if prefix + name in later.config_schema.SECTIONS and isinstance(value, dict):
             yield from flattened(value, f"{prefix}{name}.")
+        else:
+            yield prefix + name, value
 
 
 def options_of(
@@ -102,10 +113,6 @@ def table_of(config: later.config.Config) -> dict[str, Any]:
     for name in NEWER:
         if later.config_load.value_of(config, name) == later.config_schema.FIELDS[name].default:
             leave_out(settings, name)
-    if (
-        later.config_load.environment_trusts_network()
-    ):  # a helper inherits that, and workers of 0.9 can still attach
-        leave_out(settings, TRUSTED)
     return settings
 
 
@@ -158,12 +165,13 @@ def check_agreement(directory: str, wanted: Mapping[str, object], running: Optio
     """Raise ConfigError if the running node cannot stand in for the wanted one."""
     if not wanted:
         return
-    # A node's options may leave out a setting that has its default.
+    # A node's options may leave out a setting that has its default. They have lists for tuples.
     values = {
-        name: field.default for name, field in later.config_schema.FIELDS.items()
+        name: [*field.default] if isinstance(field.default, tuple) else field.default
+        for name, field in later.config_schema.FIELDS.items()
     } | running.values()
     for name, value in wanted.items():
-        found = values.get(name)
+        found = values.get(name, value)  # the pickle of a later release may want an unknown one
         if found == value or (name == "machines" and is_subset(value, found)):
             continue
         show = later.config_schema.show

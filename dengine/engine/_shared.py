@@ -37,7 +37,7 @@ class SharedEngine(AsyncSharedBackend, BaseEngine):
         self._bind(attachment)
 
     def _bind(self, attachment: Attachment) -> None:
-        self.config = from_table(attachment.options.settings)
+        self.config = from_table(attachment.options.known_settings())
         self._set_defaults(attachment)
         self._renewers = {}
 

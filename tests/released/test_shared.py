@@ -2,7 +2,7 @@
 
 import subprocess
 import sys
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -41,20 +41,24 @@ with dengine.connect(sys.argv[1]) as db:
 """
 
 
+def start(tree, program, path):
+    return subprocess.Popen(
+        [sys.executable, "-c", program, path],
+        cwd="/",
+        env=versions.environment(tree),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    )
+
+
 @contextmanager
 def user(tree, path):
     def run_calls():
         print(file=process.stdin, flush=True)
         assert process.stdout.readline() == "ready\n"
 
-    with subprocess.Popen(
-        [sys.executable, "-c", CALLS, path],
-        cwd="/",
-        env=versions.environment(tree),
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        text=True,
-    ) as process:
+    with start(tree, CALLS, path) as process:
         assert process.stdout.readline() == "ready\n"
         yield run_calls
     assert process.returncode == 0
@@ -82,3 +86,28 @@ def test_running_process_restarts_its_helper_after_an_upgrade(tmp_path):
         kill(node_pid(data))
         run_calls()
         assert f"{THIS}/dengine/" in Path(f"/proc/{node_pid(data)}/maps").read_text()
+
+
+# Opens the store with a configuration, takes a pickled handle, and prints its own.
+PICKLES = """
+import asyncio, pickle, sys, dengine
+
+async def main():
+    async with dengine.Engine.open(dengine.config.single(sys.argv[1]), shared=True) as db:
+        print(pickle.dumps(db).hex(), flush=True)
+        async with pickle.loads(bytes.fromhex(input())) as copy:
+            await copy.add("n")
+asyncio.run(main())
+"""
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["old", "new"])
+def test_processes_agree_on_a_configuration_and_exchange_handles(tmp_path, order):
+    with ExitStack() as stack:
+        processes, handles = [], []
+        for tree in [OLD, THIS][::order]:
+            processes.append(stack.enter_context(start(tree, PICKLES, tmp_path)))
+            handles.append(processes[-1].stdout.readline())
+        for process, handle in zip(processes, handles[::-1], strict=True):
+            print(handle, end="", file=process.stdin, flush=True)
+    assert [process.returncode for process in processes] == [0, 0]

@@ -15,7 +15,6 @@ import pytest
 import dengine
 from dengine import config
 from dengine._node import ports
-from dengine._shared.options import options_of
 from dengine.errors import ConfigError
 from tests.cli.invoke import dengine as cli
 from tests.support.cluster import ROOT, Cluster, free_ports, request, shipped_with
@@ -175,12 +174,3 @@ def test_every_engine_refuses_unless_it_has_the_variable(
         monkeypatch.setenv(VARIABLE, value)
         with pytest.raises(ConfigError, match=message):
             run(start())
-
-
-def test_variable_is_not_sent_to_workers_of_the_previous_release(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    loaded = config.load(settings(tmp_path, [FAR], {"access.trusted_network": True}))
-    assert options_of(loaded, False, None).settings["access"]["trusted_network"]
-    monkeypatch.setenv(VARIABLE, "true")
-    assert "trusted_network" not in options_of(loaded, False, None).settings["access"]

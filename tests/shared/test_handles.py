@@ -109,15 +109,14 @@ def test_pickled_handle(path):
         pickle.loads(pickle.dumps(store)).get("n")
 
 
-def test_pickle_has_the_shape_of_the_last_release(path, monkeypatch):
+def test_pickle_has_the_padding_of_the_last_release_and_loads_without_it(path, monkeypatch):
     with dengine.open(path, shared=True) as store:
         own = store._attachment
-        arguments = own.directory, own.options, own.wanted, own.lock_timeout, None, own.closed
-        released = type(own), arguments, (True, own.cluster, False)
-        assert own.__reduce__()[:2] == released[:2]
-        monkeypatch.setattr(type(own), "__reduce__", lambda _: released)
+        kind, (*arguments, padding, closed), state = own.__reduce__()
+        assert (len(arguments), padding, closed) == (4, None, own.closed)
+        monkeypatch.setattr(kind, "__reduce__", lambda _: (kind, (*arguments, closed), state))
         with pickle.loads(pickle.dumps(store)) as copy:
-            assert copy.add("n") == 1
+            assert (copy.add("n"), copy._attachment.closed) == (1, closed)
 
 
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGTERM])

@@ -227,14 +227,13 @@ def test_machines_that_the_helper_cannot_import(path):
 def test_node_before_the_last_release_is_refused(path, monkeypatch):
     def greet_old_node(*arguments):
         welcome = greet(*arguments)
-        node = json.loads(welcome.description) | {"version": "0.8.0"}
-        del node["terms"]
+        node = json.loads(welcome.description) | {"version": "0.9.0"}
         return welcome._replace(description=json.dumps(node).encode())
 
     greet = attachment.greet
     with dengine.open(path, shared=True), monkeypatch.context() as patch:
         patch.setattr(attachment, "greet", greet_old_node)
-        with pytest.raises(ConfigError, match=r"open with dengine 0\.8\.0, which cannot share"):
+        with pytest.raises(ConfigError, match=r"open with dengine 0\.9\.0, which cannot share"):
             dengine.open(path, shared=True)
 
 

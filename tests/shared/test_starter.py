@@ -1,5 +1,6 @@
 """The helper and the process that starts it: limits, code, working directory and descriptors."""
 
+import asyncio
 import json
 import os
 
@@ -13,7 +14,7 @@ from dengine._shared.options import check_agreement, flattened, leave_out, optio
 from dengine.config import single
 from tests.released.versions import PREVIOUS
 from tests.shared.ledger import Ledger
-from tests.shared.processes import helpers
+from tests.shared.processes import helpers, kill, node_pid
 from tests.support.cluster import ROOT, Cluster, request
 from tests.support.processes import child, finish
 
@@ -38,15 +39,36 @@ def test_default_options_have_only_settings_that_the_last_release_knows(path):
 
 def test_newer_setting_is_sent_unless_it_has_its_default(path, monkeypatch, caplog):
     default = options_of(single(path), True, None)
-    monkeypatch.setattr("dengine._shared.options.NEWER", ("etcd.max_txn_ops",))
+    monkeypatch.setattr(
+        "dengine._shared.options.NEWER", ("etcd.max_txn_ops", "access.audit_prefixes")
+    )
     config = single(path, overrides={"etcd.max_txn_ops": 5})
     assert options_of(config, True, None).settings["etcd"]["max_txn_ops"] == 5
     without = options_of(single(path), True, None)
     assert "max_txn_ops" not in without.settings["etcd"]
 
-    monkeypatch.undo()  # a helper of 0.9 also leaves out some defaults
+    monkeypatch.undo()  # a helper of 0.10 also leaves out some defaults
     check_agreement(str(path), default.values(), without)
     assert not caplog.text
+
+
+@pytest.mark.long
+def test_settings_of_a_later_release_are_ignored_and_passed_on(path):
+    async def add():
+        async with dengine.Engine.open(path, shared=True) as engine:
+            return await engine.add("n")
+
+    with dengine.open(path, shared=True) as store:
+        settings = store._attachment.options.settings
+        settings["access"]["audit_later"] = "text"
+        settings["later"] = {"size": 1}
+        store._attachment.wanted["access.audit_other"] = True
+        kill(node_pid(path))
+        assert store.add("n") == 1
+        assert store._attachment.options.settings == settings
+        assert asyncio.run(add()) == 2
+    ignored = "later release: access.audit_later, later"
+    assert ignored in (path / "node.log").read_text()
 
 
 def test_newer_section_is_left_out_with_its_last_setting():

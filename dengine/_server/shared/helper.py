@@ -71,9 +71,10 @@ class Helper:
         self.files = files
         self.options = options
         self.starter = starter
-        self.config = from_table(
-            options.settings, {**options.absolute_paths(), "cluster.db_root_dir": files.path}
-        )
+        if unknown := options.unknown():
+            log.warning("ignoring the settings of a later release: %s", ", ".join(unknown))
+        paths = {**options.absolute_paths(), "cluster.db_root_dir": files.path}
+        self.config = from_table(options.known_settings(), paths)
         self.loop = asyncio.get_running_loop()
         self.loop.set_default_executor(Executor())
         self.stop = asyncio.Event()

@@ -18,7 +18,7 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls.engine import EngineBase
-from dengine._core.node.status import cluster_version, term_starts
+from dengine._core.node.status import term_starts
 from dengine._core.shared.server import Connection
 from dengine._core.shared.table import NodeTable
 from dengine._node.datadir import SOCKET_BACKLOG
@@ -75,9 +75,8 @@ class SharedServer(ServerState):
             "cluster": node.status()["cluster_id"],
             "options": options,
             "served": on_last_close is None,
-            "pins_with_reads": True,  # for processes of 0.9, like "level"
             "layout": layout(),
-            "sources": {} if runner is None else runner.versions.sources,
+            "sources": {} if runner is None else runner.versions.sources,  # 0.10 requires it
         }
         if runner is not None:
             from dengine._shared.machine_code import code_of  # rarely needed
@@ -104,8 +103,7 @@ class SharedServer(ServerState):
         if not self._has_room(fd):  # the process will retry
             transport.abort()
             return
-        level = cluster_version(self.node.driver)
-        current = {"level": level, "terms": term_starts(self.node.driver)}
+        current = {"terms": term_starts(self.node.driver)}
         description = json.dumps(self._description | current).encode()
         welcome = WELCOME.pack(MAGIC, PROTOCOL, self._process, len(description)) + description
         try:
