@@ -263,6 +263,7 @@ OUTCOMES: dict[str, OutcomeSpec] = {
         error=TooLargeError,
         status="TOO_MUCH",
         python_advice="split it, or set a limit on its ranges",
+        cause="transaction_limits",
     ),
     "NOT_A_NUMBER": OutcomeSpec(
         422,

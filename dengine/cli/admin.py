@@ -188,6 +188,7 @@ def error_from(url: str, error: urllib.error.HTTPError, *, changes: bool) -> err
     try:
         problem = json.loads(error.read())
         code = str(problem.get("code", ""))
+        cause = problem.get("cause")
         text = str(problem["detail"])
     except (ValueError, KeyError, TypeError, AttributeError, HTTPException):
         message = f"{url} returned status {error.code}, but not in the format of a dengine node"
@@ -196,8 +197,7 @@ def error_from(url: str, error: urllib.error.HTTPError, *, changes: bool) -> err
         if changes:  # a proxy may have forwarded the request
             return errors.OutcomeUnknownError(message)._advise(CHECK_FIRST)
         return errors.UnavailableError(message)._advise(use_running_node(url))
-    # Nodes send this code on both ports, so only the text of the advice tells them apart.
-    if code == "not_found" and "/kv" in text:
+    if code == "not_found" and cause != "health_port":
         return errors.RequestError(f"{url} is the HTTP port of a node; {USE_HEALTH_PORT}")
     message = f"the node returned {error.code}: {text}"
     if error.code in (401, 403):

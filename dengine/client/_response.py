@@ -28,7 +28,7 @@ BY_STATUS = {row.http: row for row in reversed(ERRORS) if row.http < 500} | {
     429: OUTCOMES["TOO_BUSY"]
 }
 NOT_FROM_NODE = "NOT_FROM_NODE"  # Error.outcome for a proxy's response; see Request.explain
-TRANSACTION_LIMITS = "transaction_limits"  # Error.cause, if the message lists all of them
+TRANSACTION_LIMITS = OUTCOMES["TOO_MUCH_AT_ONCE"].cause
 HTTP_PORT = "nothing was changed; use its HTTP port (http.port in its configuration)"
 
 
@@ -66,10 +66,8 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
     reason = "" if known is None else what_happened(known, detail)
     if known is OUTCOMES["NO_CHECK"]:
         detail = f"{url} is the health port of a node: {HTTP_PORT}"
-    elif known is OUTCOMES["TOO_MUCH_AT_ONCE"] and not detail.startswith(sentence(row.what)):
-        # Another limit, such as that of a key. Nodes send the same code for it, and no cause.
-        reason = detail
-        known = None
+    elif known is OUTCOMES["TOO_MUCH_AT_ONCE"] and cause != TRANSACTION_LIMITS:
+        reason = detail  # other limits, such as that of a key, have the same code
     elif known is not None and known.python_advice:  # replace the advice for HTTP users
         detail = known.message(reason)
     elif not problem and row.action is not Action.RETRY:
@@ -80,7 +78,7 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
 
     def error() -> errors.Error:
         made = error_of(row, detail, revision if isinstance(revision, int) else 0)
-        made.cause = TRANSACTION_LIMITS if known is OUTCOMES["TOO_MUCH_AT_ONCE"] else cause
+        made.cause = cause
         if not explanation and response.status < 500 and response.status not in (413, 414):
             made.outcome = NOT_FROM_NODE
         return made

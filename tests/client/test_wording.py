@@ -1,4 +1,4 @@
-"""Clients recognize an error by its code and cause. Those of 0.9 also match the words of one."""
+"""Clients recognize an error by its code and cause. Those of 0.10 also match the words of one."""
 
 import json
 
@@ -31,3 +31,12 @@ def test_client_prefers_the_cause(name):
     row = OUTCOMES[name]
     body = json.dumps({"code": row.code, "cause": row.cause, "detail": "Reworded."}).encode()
     assert parse_error(Response(row.http, {}, body), True, "").spec is row
+
+
+@pytest.mark.parametrize("cause", ["transaction_limits", ""])
+def test_only_the_cause_marks_the_limits_of_a_transaction(cause):
+    row = OUTCOMES["TOO_MUCH_AT_ONCE"]
+    detail = "Reworded." if cause else row.detail()
+    body = json.dumps({"code": row.code, "cause": cause, "detail": detail}).encode()
+    error = parse_error(Response(row.http, {}, body), True, "").error()
+    assert (error.cause, str(error)) == (cause, row.message() if cause else detail)
