@@ -27,7 +27,7 @@ from dengine._machines.method import DECODER, ENCODER
 from dengine._machines.versions import ANNOUNCE, Announcement
 
 # First command, last command, refused commands, failed commands. A refusal that was undone is
-# among the failed ones, which 0.9 undoes too, and is marked there by adding its negative number.
+# among the failed ones, which are all undone, and is marked there by adding its negative number.
 OUTCOMES = b"@outcomes"
 VOTE = b"@vote"  # replay only: node, refused commands, failed commands, nodes that must vote
 CONFIRM = b"@confirm"  # replay only: it carries just the number in its header

@@ -18,8 +18,8 @@ from dengine.cli.clusters import in_one_cluster
 def upgrade(directory: str | None, health: str, timeout: float) -> None:
     """Confirm that the data is at the current cluster version.
 
-    A leader of this release raises the version by itself, and this command makes a leader of 0.9 do
-    so. Afterwards, releases before 0.6 can neither join the cluster nor open its data directories.
+    A leader raises the version by itself. Afterwards, releases before 0.6 can neither join the
+    cluster nor open its data directories.
 
     With DIRECTORY, upgrades that embedded store, which must be closed.
     """
