@@ -10,7 +10,7 @@ from dengine._core.base.crc import checksum
 from tests.campaigns.sim import views
 
 OK, PART, LENGTH, CRC, UNKNOWN = range(5)
-KINDS = range(1, 21)
+KINDS = range(1, 19)
 (
     HELLO,
     VOTE,
@@ -30,8 +30,6 @@ KINDS = range(1, 21)
     TIMEOUT_NOW,
     NAMED,
     RENEW,
-    RISE,
-    HELD,
 ) = KINDS
 FRAME_MAX = (1 << 20) + 32 + (16 << 20) + (512 << 10) + 4096
 

@@ -29,7 +29,6 @@
 #    TIMEOUT_NOW  u64 last index, u64 last term. The leader gave up its lease: campaign now.
 #    NAMED     u64 updated value of the configuration index in HELLO             flags KNOWN
 #    RENEW     u64 ticket, then u64 lease ids. The response is GRANTED.
-#    RISE, HELD  sent by 0.9 below cluster version 5, and ignored
 #
 # Each pair of nodes has two connections. FETCH and PIECE use the bulk connection (BULK in its
 # HELLO), and all other frames use the main one.
@@ -67,15 +66,13 @@ cdef enum FrameKind:            # 2 to 6, and 16, are raft's MessageKind
     FRAME_TIMEOUT_NOW = 16
     FRAME_NAMED = 17
     FRAME_RENEW = 18
-    FRAME_RISE = 19
-    FRAME_HELD = 20
 
 cdef enum:
     LEASE_READ = 1              # flag of FRAME_READ
     DISK_FULL = 1               # flag of FRAME_REFUSED: no disk space (default: not the leader)
     TABLE_FULL = 2              # the same: no room for new Idempotency-Keys
     RECEIVING = 1               # flag of FRAME_PING
-    PIPELINED = 1               # flag of FRAME_OFFER: the sender queues FETCH frames; from 0.9
+    PIPELINED = 1               # flag of FRAME_OFFER: without it, 0.10 fetches one piece at a time
     BULK = 1                    # flag of FRAME_HELLO
     OUTDATED = 1                # flag of FRAME_BYE: the recipient runs on a stale copy of its data
     REMOVED = 2                 # flag of FRAME_BYE: the recipient is no longer a member

@@ -39,4 +39,4 @@ cdef packed struct ResponseHead:
     uint64_t revision           # as in Outcome; READ: the store's
     uint64_t number             # as in Outcome; READ: the key's mod_revision
     uint8_t status
-    uint8_t unused[21]          # zeros; processes of 0.9 expect a head of this size
+    uint8_t unused[21]          # zeros; the previous release expects a head of this size

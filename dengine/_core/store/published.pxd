@@ -56,7 +56,7 @@ ctypedef struct Table:
     # A robust futex that the node holds until it exits. Its first word contains the holder's
     # thread ID, and the kernel marks that word when the thread dies.
     uint64_t mutex[15]
-    uint64_t _padding0          # processes of 0.9 read the next two fields at these offsets
+    uint64_t _padding0          # the previous release reads the next two fields at these offsets
     uint64_t applied            # the node's applied index after its latest step
     uint64_t revision           # likewise
     uint64_t _padding[22]

@@ -9,7 +9,7 @@ from dengine._core.raft.wire cimport (FRAME_APPEND, FRAME_DURABLE, FRAME_HEARD, 
 
 NAMES = ("", "hello", "vote", "voted", "append", "heard", "durable", "forward", "refused", "read",
          "granted", "ping", "bye", "offer", "fetch", "piece", "timeout now",
-         "named", "renew", "rise", "held")
+         "named", "renew")
 
 
 cdef str describe(const Frame *f):

@@ -10,7 +10,7 @@ from dengine._core.raft.wire cimport Frame
 from tests.campaigns.sim.nodes cimport Nodes, SimNode
 
 cdef enum:
-    FRAMES = 21                 # kinds of frames
+    FRAMES = 19                 # kinds of frames
 
 
 cdef class MemLink(Link):

@@ -19,7 +19,7 @@ REFUSED_RETRY_US = 500_000      # the same, after it was refused
 STRAGGLER = 400                 # one message in this many takes fifty times as long
 KINDS = ("", "hello", "vote", "voted", "append", "heard", "durable", "forward", "refused", "read",
          "granted", "ping", "bye", "offer", "fetch", "piece", "timeout now",
-         "named", "renew", "rise", "held")
+         "named", "renew")
 
 
 cdef class MemLink(Link):
