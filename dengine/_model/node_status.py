@@ -45,7 +45,6 @@ class CoreStatus(TypedDict):
     formed: bool
     diverged: bool
     level: int
-    level_kept_by: list[object]  # always empty
     lease_ms: int
     starts: dict[int, int]
     incarnations: dict[int, str]

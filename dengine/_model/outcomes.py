@@ -273,13 +273,6 @@ OUTCOMES: dict[str, OutcomeSpec] = {
         status="NO_NUMBER",
         python_advice="store an integer in the key first",
     ),
-    "NOT_UPGRADED": OutcomeSpec(
-        501,
-        "not_upgraded",
-        "the leader runs an earlier release at an old cluster version",
-        "run `dengine upgrade` against the leader, then retry",
-        status="NOT_UPGRADED",
-    ),
     "TOO_MANY_CONNECTIONS": OutcomeSpec(
         503,
         "too_many_connections",

@@ -69,13 +69,11 @@ def test_follower_of_an_old_leader_replicates_but_does_not_write(make):
     c.kill(other)
     write(c, 5, node=leader)  # with the upgraded node in the majority
     assert wait_for(c, c.put(node, b"k", b"v", timeout_us=SECOND)) == [Status.NOT_PROPOSED]
-    assert "run `dengine upgrade` against the leader" in c.states()[node]["unavailable"]
     assert c.items(node) == c.items(leader)
     waiting = c.put(node, b"k", b"w")
     c.switch(5)
     assert wait_for(c, waiting) == [OK]
     assert is_replica(c.nodes[node].driver)
-    assert c.states()[node]["unavailable"] is None
 
 
 def test_old_store_on_a_full_disk_rises_and_deletes(make):

@@ -97,7 +97,6 @@ class FakeNode:
             "diverged": False,
             "lease_ms": 400,
             "level": 1,
-            "level_kept_by": [],
             "connected": [2],
             "unreached": [{"id": 3, "why": "Connection refused"}],
             "counters": (

@@ -41,7 +41,6 @@ STATE: dict[str, Any] = {
     "ready": True,
     "version": "1.2.3",
     "level": 2,
-    "level_kept_by": [],
     "cluster_name": "shop",
     "tls": None,
     "access_required": False,

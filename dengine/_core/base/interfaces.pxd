@@ -69,7 +69,7 @@ cpdef enum Status:              # result of a request; see dengine/_model/outcom
     KEYS_FULL = 9               # too many Idempotency-Keys are stored: not applied
     OVERLOADED = 10             # too many pending requests: not started
     NO_MEMORY = 11              # not enough memory for the write: never proposed
-    NOT_UPGRADED = 12           # only from nodes of 0.9 below cluster version 5: never proposed
+    # 12 is unused. The processes of two releases exchange these numbers, so they never change.
     LEASE_GONE = 13             # a put on an expired or revoked lease: not applied
     TOO_MUCH = 14               # a transaction touches too many keys: not applied
     NO_NUMBER = 15              # an increment of a non-numeric value: not applied

@@ -17,9 +17,6 @@ from dengine._core.store.versions cimport LIVE_VERSION
 cdef enum:
     MIN_ELECTION_US = 2000000   # short election timeouts do not make a busy machine any faster
 
-cdef str OLD_LEADER = ("its leader runs an earlier release at an old cluster version (run "
-                       "`dengine upgrade` against the leader)")
-
 
 cdef class Core:
     def __cinit__(self):
@@ -53,8 +50,7 @@ cdef class Core:
         if self.raft.diverged:
             self.unavailable = "its log has diverged from the leader's"
         elif now_us <= self.current_us + self.election_us():
-            # A leader of this release would have appended the switch before the registration.
-            self.unavailable = OLD_LEADER if self.has_old_version() and self.writes.ready else None
+            self.unavailable = None
         elif now_us > contact_us + self.raft.opt.timeout_us:
             self.unavailable = ("it has no leader" if self.raft.config_index
                                 else "it has no leader and is not yet a member of a cluster")

@@ -26,7 +26,7 @@ from dengine._core.raft.wire cimport (DISK_FULL, FRAME_APPEND, FRAME_DURABLE, FR
                                       FRAME_FORWARD, FRAME_GRANTED, FRAME_HEARD, FRAME_HELLO,
                                       FRAME_NAMED, FRAME_OFFER, FRAME_PIECE, FRAME_PING, FRAME_READ,
                                       FRAME_REFUSED, FRAME_RENEW, FRAME_TIMEOUT_NOW, FRAME_VOTE,
-                                      KNOWN, LEASE_READ, OUTDATED, PIPELINED, PROTOCOL, RECEIVING,
+                                      KNOWN, LEASE_READ, OUTDATED, PROTOCOL, RECEIVING,
                                       REMOVED, TABLE_FULL, Outbox, PieceFields, append_decode,
                                       message_decode, piece_decode)
 from dengine._core.snapshot.transfer cimport Offer
@@ -645,7 +645,6 @@ cdef object on_offer(Driver driver, int slot, const Frame *f, uint64_t now):
             or not (driver.membership.accepts_from(slot) and core.is_leader_link(slot))
             or offer.index <= core.raft.commit):
         return None
-    core.transfer.is_pipelined = f.flags & PIPELINED
     if core.transfer.on_offer(&offer, core.raft.commit, now):
         driver.snapshots.fetch_pieces(now)
     elif core.transfer.complete() and core.transfer.loader is None and not core.transfer.writing:

@@ -12,7 +12,6 @@ def startup_summary(driver: Driver) -> str:
     """Return a one-line summary of the data found at startup. Warnings are in `core.warnings`."""
 
 def cluster_version(driver: Driver) -> int: ...
-def has_old_version(driver: Driver) -> bool: ...
 def has_replayed(driver: Driver) -> bool:
     """Return whether all entries known to be committed at startup have been applied."""
 

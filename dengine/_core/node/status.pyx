@@ -66,7 +66,6 @@ def report(Driver driver not None) -> dict:
         "formed": core.raft.config_index != 0,
         "diverged": core.raft.diverged,
         "level": core.state.cluster_version,
-        "level_kept_by": [],                    # a documented field, which nothing fills now
         "lease_ms": (until - now) // 1000 if core.raft.role == LEADER and until > now else 0,
         "starts": starts(core),
         "incarnations": {core.members.id[i]: f"{core.members.incarnation[i]:016x}"
@@ -140,11 +139,6 @@ def startup_summary(Driver driver not None) -> str:
 def cluster_version(Driver driver not None) -> int:
     """Return the cluster version according to the entries applied on this node."""
     return driver.core.state.cluster_version
-
-
-def has_old_version(Driver driver not None) -> bool:
-    """Return whether this node has yet to apply the switch to the live cluster version."""
-    return driver.core.has_old_version()
 
 
 def has_replayed(Driver driver not None) -> bool:

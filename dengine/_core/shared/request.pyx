@@ -56,7 +56,7 @@ cdef class Request:
         if unlikely(head.status > CONFLICT):
             error = unpack_error(body_of(head))
             if self.attempts > 1 and (isinstance(error, (NotProposedError, NoSpaceError))
-                                      or error.outcome in ("HAS_STOPPED", "NOT_UPGRADED")):
+                                      or error.outcome == "HAS_STOPPED"):
                 error = self.error_for(error)   # the retry was refused, but not the first attempt
         # A write with an unknown outcome may still be applied, so its session is not reused.
         if self.session is not None and not (head.status > CONFLICT

@@ -91,7 +91,6 @@ cdef class Transfer:
     cdef uint64_t arrived                   # also those in `unwritten` and those being written
     cdef uint64_t requested                 # also those on their way
     cdef list unwritten                     # pieces, in order
-    cdef bint is_pipelined                  # the last offer had that flag
     cdef Window window
     cdef uint64_t due_us                    # when to request the next piece again
     cdef uint64_t wait_us                   # request timeout: a multiple of the last piece's time

@@ -325,7 +325,7 @@ cdef class Transfer:
         cdef uint64_t in_flight = (offset - self.arrived) // PIECE
         cdef PieceRequest *request = request_for(&self.window, offset)
         if (offset >= self.offer.size or offset - self.written >= MAX_WINDOW * PIECE
-                or in_flight >= (self.window.pieces if self.is_pipelined else 1)):
+                or in_flight >= self.window.pieces):
             return -1
         if request.in_flight == 0:              # a slow piece is timed from its first request
             request.sent_us = now_us

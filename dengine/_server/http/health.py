@@ -18,8 +18,6 @@ from typing import TYPE_CHECKING
 from dengine._core.calls.engine import EngineBase
 from dengine._core.http.response import Problem, title
 from dengine._core.http.server import Connection, HttpServer
-from dengine._core.node.status import has_old_version
-from dengine._model.outcomes import failure
 from dengine._security.audit import Audit
 from dengine._security.tls import EXPIRY_WARNING_S
 from dengine._security.tokens import redacted
@@ -30,7 +28,6 @@ from dengine._server.http.handler import (
     Request,
     Response,
     as_json,
-    error_response,
     problem_response,
 )
 from dengine._server.http.metrics import CONTENT_TYPE, Metrics
@@ -228,8 +225,6 @@ class Health:
             await self.engine._pin(consistency="linearizable")
         except Error as error:
             return problem_response(f"{error}; it is safe to retry", "not_confirmed", 503)
-        if has_old_version(self.engine._driver):
-            return error_response(failure("NOT_UPGRADED"), "not_upgraded")
         return as_json(self.state(public=False))
 
     async def change_members(self, request: Request) -> Response | Problem:

@@ -2,8 +2,8 @@
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint64_t
 
-from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, MISSING, NOT_PROPOSED, NO_MEMORY,
-                                            NOT_UPGRADED, NO_SPACE, OK, OVERLOADED, RENEWAL,
+from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, MALFORMED, MISSING, NOT_PROPOSED,
+                                            NO_MEMORY, NO_SPACE, OK, OVERLOADED, RENEWAL,
                                             STATUSES, UNKNOWN, Item, Outcome)
 from dengine._core.disk.preallocation cimport Segment
 from dengine._core.disk.record cimport ENTRY_SWITCH, ENTRY_SWITCH3, ENTRY_TICK
@@ -43,7 +43,7 @@ from tests.campaigns.sim.checks import Violation
 from tests.campaigns.sim.nodes import PATH
 from tests.campaigns.sim.views import encode_batch
 
-WORDS = [name.lower().replace("_", " ") for name in Status.__members__][:STATUSES]
+WORDS = {each: each.name.lower().replace("_", " ") for each in Status if each < STATUSES}
 cdef enum:
     LARGE = 600 << 10           # maximum value size; large values are not written inline
     LATE = 3                    # entries by which a settled follower may lag
@@ -464,7 +464,7 @@ cdef class Cluster(AdminCluster):
             self.log_event(f"{c.describe()}: asked")
         if (node.old and node.driver.core.state.cluster_version == 1 and c.command is not None
                 and needs_switch(c.command, len(c.command))):
-            refused.status = NOT_UPGRADED
+            refused.status = MALFORMED          # cluster version 1 has no such command
             refused.revision = refused.number = 0
             c.done(&refused)
         else:
@@ -491,8 +491,8 @@ cdef class Cluster(AdminCluster):
     def cover(self):
         """Return the coverage counters, including responses by status."""
         table = super().cover()
-        for i in range(<int>STATUSES):
-            table["answer: " + WORDS[i]] = self.responses[i]
+        for status, words in WORDS.items():
+            table["answer: " + words] = self.responses[status]
         return table
 
     def leader(self):

@@ -107,7 +107,7 @@ EXPECTED = (
             "unknown",
             "unavailable",
             "no space",
-            "not upgraded",
+            "malformed",
         )
     ),
     "watch: begun",

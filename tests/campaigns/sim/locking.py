@@ -167,7 +167,7 @@ class Contender:
             )
             if joined.status == OK:
                 return joined.revision, joined.number == 0
-            if joined.status == Status.NOT_UPGRADED:
+            if joined.status == Status.MALFORMED:  # the cluster version has no locks yet
                 break
         return 0, False
 
