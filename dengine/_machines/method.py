@@ -198,7 +198,7 @@ class Method:
                     if self.pack(decoded) != data:
                         complete, completed = self.round_trip(decoded)
                         data = complete if are_same(decoded, completed) else data
-            if self.has_model_defaults and shapes.UNSET not in unknown:
+            if self.has_model_defaults:
                 unset = {*models.unset_paths(tuple(args)), *models.unset_paths(decoded[:])}
                 data = models.with_unset(data, unset)
         except (TypeError, OverflowError, ValueError, RecursionError) as error:

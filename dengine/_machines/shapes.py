@@ -14,7 +14,6 @@ from dengine._values.differences import Part, hints_of, paired
 from dengine._values.records import SCALARS, field_names, field_types, is_model, keys_of
 
 SEPARATOR = "::"
-UNSET = "@unset"  # stands for the paths of unset fields, which release 0.9 cannot decode
 
 
 def class_fields(kinds: Iterable[object]) -> set[str]:

@@ -45,7 +45,7 @@ QUICK_BYTES = 1 << 20  # a loaded state below this size is assumed to be quick t
 SAVE_RETRY_S = 10.0  # delay after a failed save
 FORMAT = 1  # of `SavedState`
 UNUSED = b"\0initial"  # follows an automatically saved initial state; `Machine.load` ignores it
-NOTES = "\0notes"  # they are saved like an unused machine, which 0.9 ignores, and are not compared
+NOTES = "\0notes"  # they are saved like an unused machine, and are not compared
 REMOVED_FIELDS = "DENGINE_REMOVED_FIELDS"
 
 # The keys of internal commands start with @, so they cannot collide with those of user commands.
@@ -326,7 +326,8 @@ class MachineSet:
             if name != NOTES
         }
         programs = [saved.announcements.get(each, {}) for each in (self.node, *self.peers())]
-        if all(any(key.endswith(HASH) for key in each) for each in programs):  # 0.9 compares them
+        # A node of 0.10 compares the results until every member has announced its hashes.
+        if all(any(key.endswith(HASH) for key in each) for each in programs):
             saved.results.clear()  # a set in a result has another order on each node
         return ENCODER.encode(saved._replace(machines=machines))
 

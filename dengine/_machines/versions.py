@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from dengine._machines.base import Machine
 from dengine._machines.method import ENCODER, Method
-from dengine._machines.shapes import UNSET, lacking, without_classes
+from dengine._machines.shapes import lacking, without_classes
 from dengine._machines.sources import module_hash
 
 ANNOUNCE = b"@announce"  # internal command: node, result of its `Versions.announcement`
@@ -122,8 +122,6 @@ class Versions:
                 key = key_of(machine, name, each.version)
                 shapes = [{*peer.get(key.decode(), each.shape)} for peer in announced]
                 unknown[key] = {part for shape in shapes for part in lacking(shape, each.shape)}
-                if each.has_model_defaults and any(key.decode() + HASH not in p for p in announced):
-                    unknown[key].add(UNSET)
         self.unknown = unknown  # first, as other threads use it for the keys in `agreed`
         self.agreed = agreed
         return agreed

@@ -14,8 +14,6 @@ from jinja2 import Template
 
 from dengine import errors
 from dengine._api.typed import _base
-from dengine._shared import pins
-from dengine.client._commands import ranges
 from tests.contract.blocking import Blocking, run, unwrapped
 
 FEW = {"a": 1, "b": 2, "c": 3}
@@ -185,18 +183,3 @@ def test_count_of_a_large_view(db):
     view = view_of(db, dict.fromkeys(map(str, range(20_000)), 0))
     with db.lock("n/0"), db.lock("n/9999"):
         assert len(view) == 20_000
-
-
-@pytest.mark.parametrize(
-    "db", ["Store-shared", "Engine-shared", "Client-plain", "AsyncClient-plain"], indirect=True
-)
-def test_count_reads_the_keys_if_the_node_cannot_skip_locks(db, monkeypatch):
-    """As one of 0.9 does, the node refuses a parameter or a call that it does not know."""
-    for scan in (pins.RemoteScan, pins.AsyncRemoteScan):
-        monkeypatch.setattr(scan, "count_without_locks", lambda s: s._pin.count(s.range, "unknown"))
-    count = ranges.count
-    monkeypatch.setattr(ranges, "count", lambda of, _: count(of, "&unknown=1"))
-    view = Blocking(db.typed("n/"), db._loop) if isinstance(db, Blocking) else db.typed("n/")
-    view.update(FEW)
-    with db.lock("n/a"):
-        assert view.count() == len(FEW)

@@ -13,7 +13,6 @@ import dengine
 from dengine import errors
 from dengine._machines.method import ENCODER, methods_of
 from dengine._machines.serialization import can_save
-from dengine._machines.shapes import UNSET
 from tests.support.cluster import Cluster
 
 
@@ -106,12 +105,11 @@ def test_a_field_with_any_default_stays_unset(db, kind):
     assert db.machine("m", kind).configure({7: models}) == [["id", "is_public"], ["id", "tags"]]
 
 
-def test_the_log_has_the_values_of_unset_fields_and_no_paths_for_a_member_of_0_9():
+def test_the_log_has_the_values_of_unset_fields():
     method, given = methods_of(Profile)["configure"], {7: [Settings()]}
     [found] = method.decode(data := method.encode([given], {}))
     assert (found[7][0].id, found[7][0].model_fields_set) == (given[7][0].id, set())
     assert b"is_public\xc3" in data
-    assert method.encode([given], {}, {UNSET}) == ENCODER.encode([given])
 
 
 @pytest.mark.parametrize("depth", [100, 400, 480, 600])

@@ -83,7 +83,7 @@ class AsyncBackend(ABC):
     ) -> Awaitable[int]: ...
     @abstractmethod
     def _count_without_locks(self, of: RangeArguments) -> Awaitable[int]:
-        """Count the keys that a typed view shows. A node of 0.9 raises RequestError."""
+        """Count the keys that a typed view shows."""
 
     @abstractmethod
     def _scan(

@@ -84,7 +84,7 @@ class Backend(ABC):
     ) -> int: ...
     @abstractmethod
     def _count_without_locks(self, of: RangeArguments) -> int:
-        """Count the keys that a typed view shows. A node of 0.9 raises RequestError."""
+        """Count the keys that a typed view shows."""
 
     @abstractmethod
     def _scan(

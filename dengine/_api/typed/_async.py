@@ -233,8 +233,7 @@ class AsyncTyped(AsyncTypedBase[T]):
         """Return the number of keys in a range, without the keys of locks."""
         if isinstance(self._store, AsyncBackend):  # a wrapper has only the public methods
             of = check_range(**self._range(prefix, start, end), limit=None, reverse=False)
-            with suppress(RequestError):  # from a node of 0.9
-                return await self._store._count_without_locks(of)
+            return await self._store._count_without_locks(of)
         count = 0
         async for _ in self.keys(prefix, start, end=end):
             count += 1

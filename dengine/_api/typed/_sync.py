@@ -231,8 +231,7 @@ class Typed(TypedBase[T]):
         """Return the number of keys in a range, without the keys of locks."""
         if isinstance(self._store, Backend):  # a wrapper has only the public methods
             of = check_range(**self._range(prefix, start, end), limit=None, reverse=False)
-            with suppress(RequestError):  # from a node of 0.9
-                return self._store._count_without_locks(of)
+            return self._store._count_without_locks(of)
         count = 0
         for _ in self.keys(prefix, start, end=end):
             count += 1
