@@ -19,7 +19,7 @@ from dengine._node.diagnostics import Diagnostics, opening
 from dengine._node.membership import change_members
 from dengine._node.no_machines import run_without_machines
 from dengine._node.snapshot_request import SnapshotRequest, newest_snapshot
-from dengine._security.audit import audit_writes
+from dengine._security.audit import Audit
 from dengine._security.tls import identity_of
 from dengine._system import logs
 from dengine._system.files import Files
@@ -115,8 +115,8 @@ class Node:
             config, loop, self.driver, self.diagnostics, self.identity, raft_port
         )
         self.id = self.connections.id
-        if config.access.audit_prefixes:
-            audit_writes(self.driver, self.id, config.access)
+        self.audit = Audit(self.id, config.access, self.files)
+        self.audit.watch(self.driver)
 
     # ------------------------------------------------------------------------------- life cycle
     async def start(self) -> None:
@@ -124,6 +124,9 @@ class Node:
         for warning in self.driver.core.warnings:  # from recovery; do not mask their numbers
             self.diagnostics.report(logging.WARNING, warning)
         self.driver.core.warnings.clear()
+        access = self.config.access
+        if not self.from_directory or access.audit_file or access.audit_prefixes:
+            self.audit.resume()  # a look at the data must not divert the lines from the trail
         if len(self.members) > 1:
             await self.connections.listen()
         elif self.driver.core.single_node and not self.from_directory:
@@ -159,6 +162,7 @@ class Node:
             ended.cancel()
         try:
             await self.connections.wait_closed()
+            await self.audit.flush()
         finally:  # also when cancelled by loop shutdown
             if self._wakeup is not None:
                 self.loop.remove_reader(self._wakeup.reader)
@@ -178,6 +182,7 @@ class Node:
             control.close(self.driver)
             self._update_downtime()
         finally:
+            self.audit.close()
             if self._wakeup is not None:
                 self._wakeup.close()
             self.directory.close()
@@ -207,6 +212,7 @@ class Node:
         self.diagnostics.check(CHECK_S, status.disk_busy_us(self.driver) / 1e6, self.directory.path)
         self.diagnostics.check_availability(self.driver.core.unavailable)
         self._warn_if_empty()
+        self.audit.check()
         self.directory.missing_files.check_if_due(self.driver)
         self._update_downtime()
 

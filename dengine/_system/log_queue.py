@@ -43,7 +43,7 @@ class LogQueue(Generic[T]):
         self._queued = self._processed = 0  # totals; dropped lines count as processed
         self.late = False  # a wait timed out; skip further waits until the queue drains
         self._changed = threading.Condition()  # reentrant, since a signal handler may log
-        self._delivering = threading.RLock()
+        self.delivering = threading.RLock()  # also held by those who deliver without the queue
         self._thread: threading.Thread | None = None
         self._keeps_thread = False
 
@@ -115,7 +115,7 @@ class LogQueue(Generic[T]):
             line = self._lines.popleft()
             lost, self._lost = self._lost, 0
         try:
-            with self._delivering:
+            with self.delivering:
                 self._deliver(line, lost)
         finally:
             with self._changed:
@@ -125,9 +125,9 @@ class LogQueue(Generic[T]):
 
     def before_fork(self) -> None:
         """Wait for the current delivery, since its locks would never be released in the child."""
-        self._delivering.acquire(timeout=FORK_S)
+        self.delivering.acquire(timeout=FORK_S)
 
     def after_fork(self) -> None:
         """Resume delivery in the parent."""
         with suppress(RuntimeError):  # this thread's wait timed out
-            self._delivering.release()
+            self.delivering.release()

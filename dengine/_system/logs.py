@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 from dengine._system.log_queue import LogQueue
 from dengine._system.rate_limiter import LogRateLimiter, with_count
-from dengine._system.stdio import write
+from dengine._system.stdio import write_or_undo
 from dengine.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -120,6 +120,37 @@ def _dispatch(record: logging.LogRecord) -> None:
         _current.record = None
 
 
+def log_now(logger: logging.Logger, level: int, texts: list[str]) -> None:
+    """Log printable lines that must not be dropped. This blocks until the handlers have them.
+
+    Raise OSError if the server's log cannot be written.
+    """
+    if not logger.isEnabledFor(level):
+        return
+    if _queue.behind:  # or a long run of calls could make the queue overflow
+        _queue.wait(FLUSH_TIMEOUT_S)
+    is_server = reaches_server_log(logger)
+    with _queue.delivering:
+        if is_server:  # with a record for each line, bulk writes would miss their deadlines
+            head = FORMATTER.format(logger.makeRecord(logger.name, level, "", 0, "", (), None))
+            write_or_undo(sys.stderr.fileno(), "".join(f"{head}{x}\n" for x in texts).encode())
+        if not is_server or len(_handlers_of(logger)) > 1:
+            for text in texts:
+                record = logger.makeRecord(logger.name, level, __file__, 0, "%s", (text,), None)
+                if is_server:
+                    record.is_in_stderr = True
+                _dispatch(record)
+
+
+def reaches_server_log(logger: logging.Logger) -> bool:
+    return HANDLER in _handlers_of(logger) and sys.stderr is sys.__stderr__ is not None
+
+
+def _handlers_of(logger: logging.Logger) -> list[logging.Handler]:
+    parent = logger.parent if logger.propagate else None
+    return logger.handlers + (_handlers_of(parent) if parent else [])
+
+
 def log_loop_error(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     """An event loop exception handler. asyncio's default one would block on an unread stderr."""
     logging.getLogger("dengine").error("%s", context["message"], exc_info=context.get("exception"))
@@ -164,8 +195,8 @@ class LineFormatter(logging.Formatter):
 class StderrHandler(logging.Handler):
     """Writes to the current sys.stderr, bypassing its buffer.
 
-    Only one thread calls it, so it has no lock. With one, interpreter exit would hang whenever the
-    lock's holder is blocked on an unread stderr.
+    One thread calls it at a time, so it has no lock. With one, interpreter exit would hang whenever
+    the lock's holder is blocked on an unread stderr.
     """
 
     def createLock(self) -> None:
@@ -178,13 +209,15 @@ class StderrHandler(logging.Handler):
         return bool(entry)
 
     def emit(self, record: logging.LogRecord) -> None:
+        if getattr(record, "is_in_stderr", False):  # see `log_now`
+            return
         try:
             line = self.format(record) + "\n"
             if sys.stderr is not sys.__stderr__:
                 sys.stderr.write(line)
             elif sys.stderr is not None:
-                with contextlib.suppress(OSError):  # the reader has gone
-                    write(sys.stderr.fileno(), line.encode(errors="backslashreplace"))
+                with contextlib.suppress(OSError):  # the reader has gone, or the disk is full
+                    write_or_undo(sys.stderr.fileno(), line.encode(errors="backslashreplace"))
         except Exception:
             self.handleError(record)
 

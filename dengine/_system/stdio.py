@@ -82,3 +82,19 @@ def write(fd: int, data: bytes | memoryview) -> None:
             data = data[os.write(fd, data) :]
         except BlockingIOError:
             select.select([], [fd], [])
+
+
+def write_or_undo(fd: int, data: bytes) -> None:
+    """Like `write`, but a failure removes the part that was appended to a regular file."""
+    done = 0
+    try:
+        while done < len(data):
+            try:
+                done += os.write(fd, data[done:])
+            except BlockingIOError:
+                select.select([], [fd], [])
+    except OSError:
+        with suppress(OSError):  # it is a pipe, or may only be appended to
+            if done and os.lseek(fd, 0, os.SEEK_CUR) == os.fstat(fd).st_size:
+                os.ftruncate(fd, os.lseek(fd, -done, os.SEEK_CUR))
+        raise

@@ -127,6 +127,7 @@ def test_retry_is_not_blamed_for_another_write_and_the_log_level_hides_nothing(
 
     monkeypatch.setenv("DENGINE_LOG", "error")
     txn = {"compare": [{"key": "flags/a", "exists": True}], "then": [{"delete": {"key": "none"}}]}
+    txn["otherwise"] = [{"delete": {"key": "flags/a"}}]
     with Cluster(tmp_path, 1, settings={"access.audit_prefixes": ["flags/"]}) as cluster:
         node = cluster.nodes[1]
         for _ in range(2):

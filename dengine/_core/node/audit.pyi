@@ -1,13 +1,21 @@
 from collections.abc import Callable
+from typing import Protocol, type_check_only
 
 from dengine._core.node.driver import Driver
 
-class WriteAudit:
-    """Calls `record(token, address, revision, changes)` before a write is acknowledged.
+@type_check_only
+class Writer(Protocol):
+    written: int
+    def takes_puts(self, reserved: int, /) -> bool: ...
+    def is_stuck(self) -> bool: ...
 
-    `current` returns the token and address of the running Python handler's caller. A change is a
-    key and its new value or None. The key is None if the history no longer has the changes. The
-    last argument of `record` is true for a retry whose first attempt may have changed nothing.
+class WriteAudit:
+    """Calls `record(token, address, revision, changes, is_retry, has_put)` for an applied write.
+
+    That returns the number of the write's last line, and the result waits until `writer.written`
+    has reached it. `current` returns the token and address of the running Python handler's caller.
+    A change is a key and its new value or None. The key is None if the history no longer has the
+    changes. `is_retry` is true for a retry whose first attempt may have changed nothing.
     """
 
     def __init__(
@@ -15,5 +23,6 @@ class WriteAudit:
         driver: Driver,
         prefixes: tuple[bytes, ...],
         current: Callable[[], tuple[str, str]],
-        record: Callable[[str, str, int, list[tuple[bytes | None, bytes | None]], bool], object],
+        record: Callable[[str, str, int, list[tuple[bytes | None, bytes | None]], bool, bool], int],
+        writer: Writer,
     ) -> None: ...

@@ -63,9 +63,9 @@ cdef class Driver:
         self.snapshots = Snapshots(self.core, self.membership)
 
     cdef int submit(self, Waiter waiter) except -1:
-        if unlikely(self.audit is not None) and waiter.command is not None:
-            self.audit.submitted(waiter)
-        push(&self.requests.inbox, waiter)
+        if (likely(self.audit is None) or waiter.command is None
+                or self.audit.admit(self.core, waiter)):
+            push(&self.requests.inbox, waiter)
         return 0 if self.scheduled or self.loop is None else self.schedule()
 
     cdef int schedule(self) except -1:

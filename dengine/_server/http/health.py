@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING
 from dengine._core.calls.engine import EngineBase
 from dengine._core.http.response import Problem, title
 from dengine._core.http.server import Connection, HttpServer
-from dengine._security.audit import Audit
 from dengine._security.tls import EXPIRY_WARNING_S
 from dengine._security.tokens import redacted
 from dengine._server.gate.incidents import recent_refusals
@@ -86,7 +85,6 @@ class Health:
         self.node = node
         self.cluster = config.cluster.name
         self.engine = engine  # for routes that write
-        self.audit = Audit(config.cluster.node_id, config.access.audit_file)
         self.access_required = admission.required
         self.metrics = Metrics(node, http)
         self.stopping = False  # if set, of the checks only /health returns 200
@@ -155,7 +153,7 @@ class Health:
                 return response
             finally:
                 action = redacted(f"{path}{request.query and f'?{request.query}'}")
-                await self.audit.record(
+                await self.node.audit.record(
                     request.current_caller().name, request.peer, method, action, status, **details
                 )
 

@@ -22,6 +22,7 @@ from dengine._model.names import (
     SOCKET_FILE,
     START_FILE,
 )
+from dengine._security.audit_writer import PENDING_FILE
 from dengine._system.backend import PORTABLE
 from dengine._system.dirlock import locker, probe_holder
 from dengine.cli.fsck.findings import SEGMENT_NAME, SNAPSHOT_NAME, Severity
@@ -76,6 +77,7 @@ def list_files(found: Verification) -> tuple[list[str], list[str]]:
             CLOCK_FILE,
             HELPER_FILE,
             HOLDER_FILE,
+            PENDING_FILE,
             SERVED_FILE,
             SOCKET_FILE,
             START_FILE,
