@@ -27,6 +27,7 @@ from dengine._model.names import HOLDER_FILE, SERVED_FILE
 from dengine._node.datadir import Directory, Setup, setup_of
 from dengine._node.downtime import Offsets, write_offsets
 from dengine._node.snapshot_request import SnapshotRequest, newest_snapshot
+from dengine._security.audit import leave_for_next_start, line_of
 from dengine._system import stdio
 from dengine._system.backend import fsync
 from dengine._system.directories import sync_directory
@@ -406,10 +407,19 @@ def restore(file: str, directory: str, min_timeout_ms: int | None, node_id: int)
             contents = describe_contents(source, info["keys"])
         if info["wall_offset_ms"]:
             write_offsets(data_dir.files, Offsets(info["wall_offset_ms"]))
+        what = file if file == "-" else os.path.abspath(file)
+        audit(data_dir.files, node_id, "restore", what, revision=info["revision"])
     click.echo(
         f"{directory}: {contents}, revision {info['revision']}, node {node_id} of "
         f"cluster {info['cluster']:016x}"
     )
+
+
+def audit(files: Files, node: int, command: str, what: str, **details: object) -> None:
+    """Have the node record at its next start that a command has replaced its data."""
+    line = line_of(node, "", "command line", method=command, what=what, **details)
+    if problem := leave_for_next_start(files, [line]):
+        print_error(f"warning: {problem}")
 
 
 @contextmanager

@@ -4,6 +4,8 @@ That node may lack acknowledged writes and may hold unacknowledged ones. The com
 reports what it found first, and writes to a new directory, leaving the old one unchanged.
 """
 
+import os
+
 import click
 
 from dengine import config as configuration
@@ -11,7 +13,7 @@ from dengine import errors
 from dengine._node.datadir import Setup, setup_of
 from dengine._system.paths import user_path
 from dengine.cli.arguments import ExistingPath
-from dengine.cli.backup import election_timeout_option, require_empty
+from dengine.cli.backup import audit, election_timeout_option, require_empty
 from dengine.cli.directory import require_stopped, verify, writable
 from dengine.cli.paths import diagnose_path
 from dengine.cli.progress import Bar
@@ -55,6 +57,8 @@ def recover(directory: str, new: str | None, yes: bool, min_timeout_ms: int | No
             require_empty(new)  # check again while holding the lock
             with Bar("recover", info["last"]) as bar:
                 created = old.recover(setup, to, fresh, bar)
+            what = os.path.abspath(directory)
+            audit(to.files, setup.node, "recover", what, revision=created["revision"])
     click.echo(
         f"{new}: {created['keys']} keys, revision {created['revision']}, node {setup.node} "
         f"of cluster {created['cluster']:016x}"

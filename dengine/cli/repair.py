@@ -14,11 +14,11 @@ import click
 from dengine import config as configuration
 from dengine import errors
 from dengine._core.node import control, readonly, restore
-from dengine._node.datadir import Setup, setup_of
+from dengine._node.datadir import Setup, read_meta, setup_of
 from dengine._system.backend import fsync
 from dengine._system.files import Files
 from dengine._system.paths import user_path
-from dengine.cli.backup import open_store
+from dengine.cli.backup import audit, open_store
 from dengine.cli.check import line
 from dengine.cli.directory import require_stopped, verify, writable
 from dengine.cli.fsck.findings import END, Severity
@@ -62,6 +62,7 @@ def repair(directory: str, yes: bool) -> None:
         if found.meta is None:
             restore.rejoin(opened.files, setup, newest_term(found), 0)
         control.close(opened.open_driver(setup))
+        audit(opened.files, read_meta(opened.files)["node"], "repair", opened.path)
         jump = restore.jump_from(last_revision(opened.files, setup))
     # The constant jump of a recovering node is not enough: the lost entries may include others.
     with open_store(directory, jump):

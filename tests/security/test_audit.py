@@ -10,11 +10,13 @@ from contextlib import ExitStack
 import pytest
 
 import dengine
+from tests.cli.invoke import dengine as run
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.grpc_client import Channel, needs_grpc
 from tests.etcd.harness import b64
 from tests.security.harness import create_token
 from tests.support.cluster import Cluster, request
+from tests.support.data_directory import populate
 
 ODD = 'flags/"\n\x1b[2J{"who": "root"}'
 
@@ -135,3 +137,41 @@ def test_retry_is_not_blamed_for_another_write_and_the_log_level_hides_nothing(
             send("POST", "/txn", json.dumps(txn).encode(), "second")
         cluster.terminate(1)
     assert re.findall(r'"method": "(\w+)"', node.log.read_text()) == ["put", "put", "retry"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("command", ["restore", "recover", "repair"])
+def test_offline_command_is_recorded_at_the_next_start(tmp_path, command):
+    async def start():
+        async with dengine.Engine.open(data, overrides={"access.audit_file": str(file)}):
+            pass
+
+    old, backup, data, file = (tmp_path / name for name in ("old", "backup", "data", "audit"))
+    populate(data if command == "repair" else old)
+    if command == "restore":
+        assert run("backup", old, backup).exit_code == 0
+    elif command == "repair":
+        (data / "meta").unlink()
+    arguments = {
+        "restore": [backup, data],
+        "recover": [old, data, "--yes"],
+        "repair": [data, "--yes"],
+    }
+    assert run(command, *arguments[command]).exit_code == 0
+    assert "audit.pending" not in run("check", data).output
+    for _ in range(2):
+        asyncio.run(start())
+    [line] = lines_of(file)
+    assert (line["node"], line["method"], line["what"]) == (1, command, str(arguments[command][0]))
+
+
+@pytest.mark.long
+def test_server_without_audit_settings_records_its_restore(tmp_path):
+    cluster = Cluster(tmp_path, 1)
+    populate(tmp_path / "old")
+    assert run("backup", tmp_path / "old", tmp_path / "backup").exit_code == 0
+    assert run("restore", tmp_path / "backup", cluster.nodes[1].data).exit_code == 0
+    assert run("list", "--dir", cluster.nodes[1].data).exit_code == 0
+    with cluster:
+        pass
+    assert re.findall(r'"method": "(\w+)"', cluster.nodes[1].log.read_text()) == ["restore"]
