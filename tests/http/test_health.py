@@ -15,12 +15,14 @@ import uvloop
 
 from dengine import config
 from dengine._node import ports
+from dengine._security.audit import Audit
 from dengine._server import service
 from dengine._server.application import host_names
 from dengine._server.http import health as health_module
 from dengine._server.http.health import Health
 from dengine._server.http.metrics import BASE, COUNTERS, CURRENT, LATENCY
 from dengine._system.files import Files
+from dengine.config._schema import Access
 from dengine.errors import RequestError, StorageError
 from tests.campaigns.sim.fake_driver import FakeDriver
 from tests.http.harness import Client, Server, get, request, serving
@@ -40,6 +42,7 @@ class FakeNode:
         self.driver = FakeDriver()
         self.failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.closed = False
+        self.audit = Audit(1, Access(), self.files)
 
     async def start(self) -> None:
         pass
