@@ -413,3 +413,14 @@ def test_record_is_not_appended_to_half_a_line(tmp_path):
     run_engine(tmp_path / "data", lambda db: db.put("flags/a", "1"), audit_file=str(file))
     _, line = file.read_text().splitlines()
     assert keys_in(line) == {"flags/a"}
+
+
+# ------------------------------------------------------------------------------ shared stores
+@pytest.mark.long
+def test_helper_keeps_a_log_that_holds_the_trail(tmp_path):
+    pairs = dict.fromkeys(BULK, "x" * 200)  # more than makes another log rotate
+    node = Cluster(tmp_path, 1, settings=AUDITED).nodes[1]
+    for _ in range(2):
+        with dengine.open(node.config, shared=True) as db:
+            db.update(pairs)
+    assert len(records_in((node.data / "node.log").read_text())) == 2 * len(pairs)

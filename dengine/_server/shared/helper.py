@@ -194,7 +194,7 @@ class Helper:
         elif is_reserved(self.files):
             self.shut_down("to make way for `dengine serve`, or for new state machines")
         else:
-            rotate_log(self.files)
+            rotate_log(self.files, self.options)
         self.loop.call_later(CHECK_S, self.check, idle)
 
     def shut_down(self, why: str) -> None:
@@ -225,8 +225,11 @@ def open_log(files: Files) -> None:
     os.close(fd)
 
 
-def rotate_log(files: Files) -> None:
+def rotate_log(files: Files, options: Options) -> None:
     """Begin a new log if this one is full, unless another helper has just done so."""
+    access = options.settings["access"]
+    if access.get("audit_prefixes") and not access["audit_file"]:
+        return  # it holds the audit trail, of which a bulk write would displace the rest
     if (own := os.fstat(2)).st_size <= LOG_BYTES:
         return
     with suppress(OSError):
@@ -335,7 +338,7 @@ def main(directory: str) -> NoReturn:
     drop_root(files, options)
     os.umask(0o077)
     open_log(files)
-    rotate_log(files)  # it may exit before its first check
+    rotate_log(files, options)  # it may exit before its first check
     if options.settings["machines"]:  # the starter may be of an older release than the options
         sys.path[:] = standard_first([*dict.fromkeys(options.path + sys.path)])
     with suppress(OSError):
