@@ -209,7 +209,8 @@ OUTCOMES: dict[str, OutcomeSpec] = {
     "TOO_BUSY": OutcomeSpec(
         503,
         "overloaded",
-        "this node is overloaded (limits.waiting_writes, waiting_bytes or waiting_reads reached)",
+        "this node is overloaded (limits.waiting_writes, waiting_bytes or waiting_reads reached,"
+        " or its audit trail is blocked)",
         "retry later",
         error=OverloadedError,
         action=Action.RETRY,
