@@ -313,6 +313,14 @@ def test_token_definition_is_validated(secured: SecuredCluster, body: Any, statu
     assert "defined" not in names
 
 
+@pytest.mark.long
+def test_token_with_too_many_prefixes_is_too_large(secured: SecuredCluster) -> None:
+    prefixes = [f"tenant/{n}/" for n in range(1000)]
+    response = secured.change("PUT", "many", {"rights": ["read"], "prefixes": prefixes})
+    assert response.status == 413
+    assert "fewer or shorter prefixes" in response.json["detail"]
+
+
 def test_damaged_token_is_detected() -> None:
     token = new_token("web")
     assert token_error(token) == ""

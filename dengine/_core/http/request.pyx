@@ -91,7 +91,7 @@ cdef class RequestReader:
     cdef str limit_detail(self, int problem):
         """Return the detail for an error that closes the connection, including the limit."""
         cdef const Limits *limits = self.limits
-        if problem == BODY_TOO_LARGE:
+        if problem == BODY_TOO_LARGE and problem != self.request.problem:
             size = (f"{self.request.length}" if self.request.has_length
                     and self.request.length != UINT64_MAX else f"more than {limits.body_bytes}")
             return OUTCOMES["BODY_TOO_LARGE"].detail(

@@ -29,10 +29,10 @@ from dengine._core.http.access cimport READ, WRITE
 from dengine._core.http.headers cimport check_preconditions
 from dengine._core.http.request cimport (BODY, CLOSING, DELETE_KEY, ENDED, GET_KEY, HEAD, IDLE,
                                          Request)
-from dengine._core.http.response cimport (CLOSE, CONFLICTED, FORBIDDEN, HAS_STOPPED,
-                                          HEADERS_TOO_LARGE, LARGE, NO_KEY, NO_TOKEN, NONE,
-                                          NOT_CHANGED, OMITTED, TIMED_OUT, TOO_MANY_CONNECTIONS,
-                                          large, pop_since, put, put_detailed, put_explained,
+from dengine._core.http.response cimport (BODY_TOO_LARGE, CLOSE, CONFLICTED, FORBIDDEN, HAS_STOPPED,
+                                          HEADERS_TOO_LARGE, LARGE, NONE, NOT_CHANGED, NO_KEY,
+                                          NO_TOKEN, OMITTED, TIMED_OUT, TOO_MANY_CONNECTIONS, large,
+                                          pop_since, put, put_detailed, put_explained,
                                           put_not_modified, put_outcome, put_problem,
                                           put_translated, refresh_date)
 from dengine._core.store.command cimport DELETE, GET, KEYED, PUT, TXN
@@ -385,12 +385,12 @@ cdef class Connection(RequestSink):
         if unlikely(self.reader.phase >= ENDED):
             self.lingers = True
             return
+        cdef Py_ssize_t excess = 0
         if unlikely(self.server.single_request):
             self.received += PyBytes_GET_SIZE(data)
-            if self.received > self.reader.limits.header_bytes:
-                self.reject(HEADERS_TOO_LARGE)
-                self.process()
-                return
+            excess = <Py_ssize_t>self.received - <Py_ssize_t>self.reader.limits.header_bytes
+            if excess > 0:
+                data = data[:-excess]
         if likely(self.first is None or not self.backlogged):
             self.backlogged = False
             if likely(self.reader.phase == IDLE):
@@ -399,6 +399,8 @@ cdef class Connection(RequestSink):
         self.tail = data if likely(self.tail is None) else self.tail[self.tail_at:] + data
         self.tail_at = 0
         self.process()
+        if unlikely(excess > 0) and self.reader.phase < ENDED:
+            reject_excess(self)
 
     def eof_received(self):
         """Finish the requests that arrived complete. An endless response ends here, since a
@@ -1309,3 +1311,15 @@ cdef class HttpServer:
                 connection.transport.abort()
         if self.open:
             self.arm()
+
+
+cdef int reject_excess(Connection connection) except -1:
+    """Reject a request that exceeds the limit on its whole size, and name the part that does."""
+    cdef RequestReader reader = connection.reader
+    if reader.phase == BODY:
+        reader.request.problem = BODY_TOO_LARGE
+        reader.detail = (f"The request is larger than the {reader.limits.header_bytes} bytes that "
+                         "this port accepts. Nothing was changed. Send a smaller body; for a "
+                         "token, use fewer or shorter prefixes")
+    connection.reject(BODY_TOO_LARGE if reader.phase == BODY else HEADERS_TOO_LARGE)
+    return connection.process()
