@@ -344,7 +344,7 @@ VECTORS = {
         True,
     ),
     "if-match bad": (request(b"DELETE", b"/kv/a", b"If-Match: 1"), 400, "bad_condition", True),
-    "if-match weak": (request(b"DELETE", b"/kv/a", b'If-Match: W/"1"'), 400, "bad_condition", True),
+    "if-match weak": (request(b"DELETE", b"/kv/a", b'If-Match: W/"99"'), 412, "conflict", True),
     "if-match list": (
         request(b"DELETE", b"/kv/a", b'If-Match: "1", "2"'),
         400,

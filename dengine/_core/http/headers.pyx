@@ -2,7 +2,8 @@
 
 A value has two representations, each with its own ETag: at revision 17, "17" for JSON and "017" for
 the raw bytes. Caches therefore never confuse the two, and a client that parses the ETag as a number
-(as dengine's does) gets the revision either way.
+(as dengine's does) gets the revision either way. The weak form, which a compressing proxy makes of
+an ETag, names the same revision, so If-Match accepts it too.
 """
 import re
 
@@ -20,7 +21,7 @@ cdef extern from "<arpa/inet.h>" nogil:
         INET6_ADDRSTRLEN
     int inet_pton(int family, const char *text, void *address)
 
-TAG = rb'(W/)?"([\x21\x23-\x7e\x80-\xff]*)"'
+TAG = rb'(?:W/)?"([\x21\x23-\x7e\x80-\xff]*)"'
 one_tag = re.compile(TAG)
 tags = re.compile(rb'[ \t,]*%b(?:[ \t]*,[ \t,]*%b)*[ \t,]*' % (TAG, TAG))
 weight = re.compile(rb";[ \t]*[qQ]=([01](?:\.[0-9]{0,3})?)[ \t]*(?:;|$)")
@@ -96,13 +97,11 @@ cpdef bint prefers(bytes accept, bytes wanted) except -1:
 cdef int check_preconditions(bytes match, bytes none_match, uint64_t revision, bint raw) except -1:
     """Malformed ETag lists are ignored. If-Match accepts either ETag of the revision."""
     if match is not None and match != b"*" and tags.fullmatch(match):
-        if not any(not weak and number_of(tag) == revision
-                   for weak, tag in one_tag.findall(match)):
+        if not any(number_of(tag) == revision for tag in one_tag.findall(match)):
             return CONFLICTED
     if none_match is not None:
         etag = b"0%d" % revision if raw else b"%d" % revision
-        if none_match == b"*" or tags.fullmatch(none_match) and any(
-                tag == etag for _, tag in one_tag.findall(none_match)):
+        if none_match == b"*" or tags.fullmatch(none_match) and etag in one_tag.findall(none_match):
             return NOT_CHANGED
     return NONE
 
@@ -110,7 +109,7 @@ cdef int check_preconditions(bytes match, bytes none_match, uint64_t revision, b
 cdef uint64_t if_match_revision(bytes match) except? 0:
     if not tags.fullmatch(match):
         return 0
-    revisions = {0 if weak else number_of(tag) for weak, tag in one_tag.findall(match)}
+    revisions = {number_of(tag) for tag in one_tag.findall(match)}
     return revisions.pop() if len(revisions) == 1 else 0
 
 
