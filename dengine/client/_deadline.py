@@ -124,6 +124,12 @@ class Fetch(RetryLoop[Offer]):
 
     def failure(self) -> Error:
         """Leave unfinished handshakes to the write, which may have no time for new ones."""
+        now = self.now()
+        for connection in [*self.in_flight.values()]:
+            # The timeout has cut this attempt short, so the previous response says more.
+            is_recent = now - connection.started < MAX_ROUND_TRIP_S
+            if connection.sent and is_recent and connection.address in self.failures.reasons:
+                self.in_flight.pop(connection.fd).abort()
         error = super().failure()
         for connection in [*self.in_flight.values()]:
             if self.schedule.deadline < self.ends and not connection.has_begun:

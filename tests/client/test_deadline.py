@@ -16,7 +16,7 @@ from dengine.client._retry import LARGE_BYTES
 from tests.client import simulation
 from tests.support.cluster import Cluster, eventually, request
 from tests.support.engines import run, until
-from tests.support.fake_node import drop, hang, serving
+from tests.support.fake_node import LIMITS, drop, hang, serving
 
 DETAIL = OUTCOMES["PROPOSED_NOTHING"].detail(DEADLINE_PASSED)
 TXN = b'{"then": [{"put": {"key": "late", "value": "v"}}]}'
@@ -368,3 +368,18 @@ def test_only_a_node_that_hears_a_leader_issues_deadlines(tmp_path):
         assert 41_250 <= eventually("a deadline", lambda: offered_ms(port), 10) <= 42_250
         cluster.kill(*cluster.nodes.keys() - {follower})
         eventually("no deadline", lambda: not offered_ms(port), 10)
+
+
+@pytest.mark.long
+def test_error_names_the_missing_header_if_the_last_fetch_is_cut_short(peer, kind):
+    def fail(handler):
+        if len(peer.requests) > 1:
+            return hang(handler)
+        handler.answer(200, LIMITS, Dengine_Revision="0")
+        return True
+
+    peer.deadlines, peer.fail = None, fail
+    with kind(peer.url) as client:
+        client._deadlines.latency.shortest = 0.001
+        with pytest.raises(errors.NotProposedError, match="proxy drops Dengine-Deadline"):
+            client.put("k", "v", timeout=0.5)
