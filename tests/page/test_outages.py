@@ -18,11 +18,17 @@ from tests.cli.invoke import dengine as cli
 from tests.page.browser import WAIT_S, chromium, needs_chromium
 from tests.security.harness import create_token, token_request
 from tests.support import held_transfer
-from tests.support.cluster import Cluster, eventually
+from tests.support.cluster import Cluster, eventually, request
 
 pytestmark = [pytest.mark.long, needs_chromium]
 PHONE = {"width": 390, "height": 800}
 FITS = "document.documentElement.scrollWidth <= 390"
+FITS_WITH_LARGE_NUMBERS = """() => {
+  const all = (selector) => [...document.querySelectorAll(selector)];
+  for (const cell of all(".members td.number")) cell.textContent = "12,500,000";
+  return all(".members td, html").every((each) => each.scrollWidth <= each.clientWidth)
+    && all(".port").every((each) => each.getClientRects().length === 1);
+}"""
 
 
 class Tab:
@@ -216,3 +222,17 @@ def test_recovering_node_with_an_expiring_certificate(context, tmp_path):
         cluster.start(1)
         tab = Tab(context, cluster.nodes[1].health, "https")
         tab.shows(r"Node 1 is recovering(.|\n)*n1.crt of node 1 expires in 4\d h", mark="bad")
+
+
+@pytest.mark.parametrize("width", [320, 360])
+def test_narrow_screen_and_commands(tmp_path, context, width):
+    with Cluster(tmp_path) as cluster:
+        leader = cluster.wait_leader()
+        node, others = cluster.nodes[leader], [i for i in cluster.nodes if i != leader]
+        cluster.kill(*others)
+        tab = Tab(context, node.health)
+        tab.page.set_viewport_size({"width": width, "height": 800})
+        tab.shows("dengine recover --help", ".troubles code")
+        assert "`" not in tab.page.inner_text("main")
+        assert b"<code>dengine recover" in request(node.health, "GET", "/").body
+        assert tab.page.evaluate(FITS_WITH_LARGE_NUMBERS)

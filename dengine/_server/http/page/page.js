@@ -15,13 +15,21 @@ function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
+// Like setText, with the parts between backticks as code.
+function setCode(element, text) {
+  const parts = text.split(/`([^`]*)`/);
+  if (element.textContent === parts.join("")) return;     // which keeps a selection
+  element.replaceChildren(...parts.map((part, i) =>
+    i % 2 ? Object.assign(document.createElement("code"), { textContent: part }) : part));
+}
+
 function fill(element, view) {
   const { text, mark, show, path } = element.dataset;
   if (mark) element.dataset.is = view[mark];
   if (path) element.setAttribute("d", view[path]);
   if (show) element.hidden = !view[show].length;
   if (text) {
-    setText(element, view[text]);
+    ("code" in element.dataset ? setCode : setText)(element, view[text]);
     return;
   }
   const template = element.querySelector(":scope > template");

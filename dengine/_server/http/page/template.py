@@ -3,6 +3,7 @@
 A placeholder is an element with one of these attributes, whose value names a field of the view:
 
     data-text="NAME"    sets the element's text
+    data-code           with data-text: shows the parts between backticks as code
     data-mark="NAME"    sets its data-is attribute, which the style sheet reads
     data-show="NAME"    hides the element if the field is empty
     data-path="NAME"    sets the d attribute of an SVG path
@@ -20,6 +21,7 @@ View = Mapping[str, str | Sequence[Mapping[str, str]]]
 
 TEMPLATE = re.compile(r'(<template data-each="(\w+)">(.*?)</template>)', re.DOTALL)
 PLACEHOLDER = re.compile(r'<[a-z][^<>]* data-(?:text|mark|show|path)="[^<>]*>')
+CODE = re.compile("`([^`]*)`")
 NAMED = re.compile(r'data-(text|mark|show|path)="(\w+)"')
 
 
@@ -57,6 +59,7 @@ def fill_placeholders(part: str, view: View) -> str:
             tag = f'{tag[:-1]} d="{text(names["path"])}">'
         if "show" in names and not view[names["show"]]:
             tag = f"{tag[:-1]} hidden>"
-        return tag + text(names["text"]) if "text" in names else tag
+        content = text(names["text"]) if "text" in names else ""
+        return tag + (CODE.sub(r"<code>\1</code>", content) if " data-code " in tag else content)
 
     return PLACEHOLDER.sub(fill, part)

@@ -145,10 +145,12 @@ def members_of(state: AdminStatus) -> View:
         role = "leader" if node == state["leader"] else member["role"]
         # A new leader starts from 0 with a member that has not answered it.
         match = member["match"] if member["match"] or member["connected"] else None
+        host, colon, port = member["address"].rpartition(":")
         rows.append(
             {
                 "id": str(node),
-                "address": member["address"],
+                "host": host,
+                "port": colon + port,
                 "role": f"{role}, being promoted" if member["promoting"] else role,
                 "link": describe_link(state, member),
                 "link_mark": "good" if member["connected"] else "bad",
