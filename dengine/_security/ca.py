@@ -17,9 +17,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from dengine._security.tls import covers, hosts_of, is_issued_by
-from dengine._system.text import read_text
+from dengine._system.pem import read_pem
 from dengine.errors import ConfigError
 
+ADVICE = "choose another directory"
 AUTHORITY = "ca"
 DAY = datetime.timedelta(days=1)
 AUTHORITY_DAYS = 3650
@@ -72,13 +73,13 @@ def is_usable(directory: Path, spec: CertSpec) -> bool:
     was issued by the directory's CA."""
     path, key_path = files(directory, spec.name)
     try:
-        own = x509.load_pem_x509_certificate(path.read_bytes())
-        key = serialization.load_pem_private_key(key_path.read_bytes(), None)
+        own = x509.load_pem_x509_certificate(read_pem(path, ADVICE))
+        key = serialization.load_pem_private_key(read_pem(key_path, ADVICE), None)
         issuers = x509.load_pem_x509_certificates(
-            certificate_file(directory, AUTHORITY).read_bytes()
+            read_pem(certificate_file(directory, AUTHORITY), ADVICE)
         )
         hosts = own.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (OSError, TypeError, ValueError, x509.ExtensionNotFound):
+    except (ConfigError, TypeError, ValueError, x509.ExtensionNotFound):
         return False
     return (
         own.public_key() == key.public_key()
@@ -90,8 +91,8 @@ def is_usable(directory: Path, spec: CertSpec) -> bool:
 
 def existing(directory: Path, name: str) -> x509.Certificate | None:
     try:
-        return x509.load_pem_x509_certificate(certificate_file(directory, name).read_bytes())
-    except (OSError, ValueError):
+        return x509.load_pem_x509_certificate(read_pem(certificate_file(directory, name), ADVICE))
+    except (ConfigError, ValueError):
         return None
 
 
@@ -166,10 +167,7 @@ def authority(directory: Path, texts: dict[str, str]) -> Signer:
             "certificates with this CA, or choose another directory"
         )
     if path.exists():
-        pem, key_pem = (
-            read_text(file, "choose another directory", is_pem=True).encode()
-            for file in (path, key_path)
-        )
+        pem, key_pem = (read_pem(file, ADVICE) for file in (path, key_path))
         try:
             loaded = serialization.load_pem_private_key(key_pem, None)
             assert isinstance(loaded, ec.EllipticCurvePrivateKey)

@@ -13,11 +13,11 @@ import ssl
 import time
 from contextlib import suppress
 from ipaddress import ip_address
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
+from dengine._system.pem import pem_path, read_pem
 from dengine._system.rate_limiter import LogRateLimiter
-from dengine._system.text import MAX_CHARACTERS, read_text
+from dengine._system.text import MAX_BYTES
 from dengine.config._schema import split_address
 from dengine.errors import ConfigError
 
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("dengine.tls")
 
 EXPIRY_WARNING_S = 14 * 86400.0  # warn this long before a certificate expires
+ADVICE = "specify a PEM file, as from `dengine certificates`"
 RECORD_BYTES = 1 << 14  # the most plaintext that one TLS record holds
 
 
@@ -190,7 +191,7 @@ class Identity:
         for path in self.files().values():
             try:
                 with open(path, "rb") as file:
-                    found.update(file.read(MAX_CHARACTERS))
+                    found.update(file.read(MAX_BYTES))
             except OSError as error:
                 found.update(str(error.errno).encode())
         return found.digest()
@@ -198,7 +199,7 @@ class Identity:
     def _load(self) -> Contexts:
         for name, path in self.files().items():
             try:
-                read_text(path, "specify a PEM file, as from `dengine certificates`", is_pem=True)
+                read_pem(path, ADVICE)
             except ConfigError as error:
                 raise ConfigError(f"tls.{name} = {error}") from None
         try:
@@ -253,7 +254,7 @@ class Identity:
             AlertKeepingSSLObject if side == ssl.PROTOCOL_TLS_SERVER else RecordSSLObject
         )
         try:
-            context.load_cert_chain(certificate, key or None, password=no_password)
+            load_certificate(context, certificate, key)
         except (ssl.SSLError, ValueError) as error:
             also = f" with tls.{prefix}key = {key}" if key else f" without tls.{prefix}key"
             raise ConfigError(
@@ -262,7 +263,8 @@ class Identity:
                 "key"
             ) from None
         try:
-            context.load_verify_locations(trusted)
+            with pem_path(trusted, ADVICE) as path:
+                context.load_verify_locations(path)
         except ssl.SSLError as error:
             raise ConfigError(
                 f"tls.{authority} = {trusted}: {error_text(error)}; expected a PEM "
@@ -288,6 +290,11 @@ def peer_rejection(contexts: Contexts, host: str) -> str:
     return ""
 
 
+def load_certificate(context: ssl.SSLContext, certificate: str, key: str) -> None:
+    with pem_path(certificate, ADVICE) as chain_path, pem_path(key, ADVICE) as key_path:
+        context.load_cert_chain(chain_path, key_path or None, password=no_password)
+
+
 def no_password() -> str:
     raise ValueError("the key has a password, which is not supported")
 
@@ -301,7 +308,7 @@ def certificates_in(file: str, name: str) -> list[Certificate]:
     from cryptography.x509 import load_pem_x509_certificates
 
     try:
-        return load_pem_x509_certificates(Path(file).read_bytes())
+        return load_pem_x509_certificates(read_pem(file, ADVICE))
     except ValueError as error:
         raise ConfigError(
             f"tls.{name} = {file}: {error}; expected a PEM file, which `dengine "

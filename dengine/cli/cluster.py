@@ -18,6 +18,7 @@ import click
 from dengine import config
 from dengine._model.names import ADMIN_TOKEN_FILE
 from dengine._node import ports
+from dengine._security.tls import load_certificate
 from dengine._system import systemd
 from dengine._system.log_queue import LogQueue
 from dengine._system.stdio import has_terminal, write
@@ -172,7 +173,7 @@ class Node:
                 if tls.peer_certificate
                 else (tls.certificate, tls.key)
             )
-            context.load_cert_chain(certificate, key or None, password="")
+            load_certificate(context, certificate, key)
         return context
 
     def url(self) -> str:

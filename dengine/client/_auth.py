@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from dengine.client._tls import TlsSocket
 
 File = str | os.PathLike[str]
+READABLE = "specify a PEM file that this user can read"
 CHECK_S = 0.1  # between looks at a token's file
 
 
@@ -89,9 +90,9 @@ class Credentials(NamedTuple):
 
         is_directory = os.path.isdir(self.ca)
         ca = "" if is_directory else self.ca
-        with loading("CA certificate", "specify a PEM file", ca):
+        with loading("CA certificate", "specify a PEM file", ca) as (cafile,):
             context = ssl.create_default_context(
-                cafile=ca or None, capath=self.ca if is_directory else None
+                cafile=cafile or None, capath=self.ca if is_directory else None
             )
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate needs no root
         if self.certificate:
@@ -100,11 +101,9 @@ class Credentials(NamedTuple):
                 f"specify both as PEM files (the key with --certificate-key or ${KEY})",
                 self.certificate,
                 self.key,
-            ):
+            ) as (certificate, key):
                 context.load_cert_chain(
-                    self.certificate,
-                    self.key or None,
-                    password=None if os.isatty(0) else self.no_password,
+                    certificate, key or None, password=None if os.isatty(0) else self.no_password
                 )
         return context
 
@@ -130,14 +129,15 @@ class LatestToken:
 
 
 @contextmanager
-def loading(what: str, advice: str, *files: str) -> Iterator[None]:
-    """Turn OpenSSL's errors, which do not name the file, into a ConfigError that does."""
+def loading(what: str, advice: str, *files: str) -> Iterator[list[str]]:
+    """Yield the paths for OpenSSL. Its errors do not name the file, so raise a ConfigError."""
     named = [file for file in files if file]
     try:
-        yield
+        with ExitStack() as stack:
+            yield [stack.enter_context(later.pem.pem_path(file, READABLE)) for file in files]
     except OSError as error:  # includes SSLError
         for file in named:
-            read_text(file, "specify a PEM file that this user can read", is_pem=True)
+            later.pem.read_pem(file, READABLE)
         reason = getattr(error, "reason", None)
         why = f" ({reason.replace('_', ' ').lower()})" if reason else ""
         raise ConfigError(f"{', '.join(named)}: found no {what}{why}; {advice}") from None

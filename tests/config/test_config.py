@@ -350,15 +350,13 @@ def test_error_names_the_environment_variable():
 
 
 def test_unreadable_file(tmp_path):
-    (tmp_path / "utf16.toml").write_text(FILE, "utf-16")
-    (tmp_path / "mark.toml").write_bytes(FILE.encode("utf-16-le"))
+    (tmp_path / "cut.toml").write_bytes(FILE.encode("utf-16")[:-1])
     (tmp_path / "sqlite.toml").write_bytes(b"SQLite format 3\0\x10\0")
     (tmp_path / "bytes.toml").write_bytes(b"\n\xff")
     (tmp_path / "large.toml").write_text("#" * (5 << 20))
     for path, reason in (
         (tmp_path / "none", "No such file"),
-        (tmp_path / "utf16", r"line 1 is not UTF-8 \(saved as UTF-16"),
-        (tmp_path / "mark", "is not UTF-8"),
+        (tmp_path / "cut", "line 1 is not UTF-8"),
         (tmp_path / "sqlite", "line 1 is not UTF-8.* or specify a .toml file"),
         (tmp_path / "bytes", "line 2 is not UTF-8.*; save it as UTF-8"),
         (tmp_path / "large", "larger than 4 MiB"),

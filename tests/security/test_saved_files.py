@@ -1,6 +1,7 @@
 """Tokens, certificates and keys as people save them: the same result, or a clear error."""
 
-import os
+import ssl
+from base64 import b64decode
 from collections.abc import Callable
 from pathlib import Path
 
@@ -11,7 +12,7 @@ from dengine._security.tls import Identity
 from dengine.client._auth import Credentials, load_credentials
 from dengine.config import Tls
 from dengine.errors import ConfigError
-from tests.cli.invoke import dengine
+from tests.support.certificates import new_ca, pem
 
 TOKEN = "web.c2VjcmV0"
 
@@ -61,10 +62,9 @@ def test_pem_file_may_have_other_bytes_around_it(use: Callable[[], None], file: 
 
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be"])
 @pytest.mark.parametrize(("use", "file"), READERS)
-def test_utf16_is_named(use: Callable[[], None], file: str, encoding: str) -> None:
-    Path(file).write_text(Path(file).read_text(), encoding)
-    with pytest.raises(ConfigError, match=rf"{file}: line 1 is not UTF-8 \(saved as UTF-16"):
-        use()
+def test_utf16_is_accepted(use: Callable[[], None], file: str, encoding: str) -> None:
+    Path(file).write_text(Path(file).read_text(), encoding, newline="\r\n")
+    use()
 
 
 @pytest.mark.parametrize(("use", "file"), READERS)
@@ -74,21 +74,43 @@ def test_huge_file_is_refused(use: Callable[[], None], file: str) -> None:
         use()
 
 
-def test_node_notices_a_ca_that_was_appended_in_utf16() -> None:
-    """OpenSSL would skip it."""
-    text = Path("ca.crt").read_text()
-    Path("ca.crt").write_bytes(text.encode() + text.encode("utf-16-le"))
-    with pytest.raises(ConfigError, match=r"tls.authority = ca.crt: line \d\d+ is not UTF-8"):
-        start_node()
+def trusted_by_client() -> int:
+    return len(Credentials(ca="ca.crt").context().get_ca_certs())
+
+
+def trusted_by_node() -> int:
+    identity = Identity(Tls(certificate="n1.crt", key="n1.key", authority="ca.crt"))
+    return len(identity.contexts.clients.get_ca_certs())
+
+
+@pytest.mark.parametrize("count", [trusted_by_client, trusted_by_node])
+def test_ca_in_a_bundle_is_loaded_or_refused(count: Callable[[], int]) -> None:
+    first, second = Path("ca.crt").read_text(), pem(new_ca("other", 30)).decode()
+    for encoding in "utf-8-sig", "utf-16":
+        Path("ca.crt").write_bytes(first.encode(encoding) + second.encode(encoding))
+        assert count() == 2
+    Path("ca.crt").write_text(f"{first}# {second}")
+    assert count() == 1
+    for bundle in (
+        first.encode() + second.encode("utf-16"),
+        first.encode("utf-16") + second.encode(),
+        f"{first}  {second}".encode(),
+        f"{first.rstrip()}{second}".encode(),
+        first.encode() + ssl.PEM_cert_to_DER_cert(second),
+    ):
+        Path("ca.crt").write_bytes(bundle)
+        with pytest.raises(ConfigError, match=r"ca\.crt: "):
+            count()
+
+
+@pytest.mark.parametrize(("use", "file"), PEM_READERS)
+def test_der_is_named(use: Callable[[], None], file: str) -> None:
+    Path(file).write_bytes(b64decode("".join(Path(file).read_text().splitlines()[1:-1])))
+    with pytest.raises(ConfigError, match=f"{file}: the file is DER"):
+        use()
 
 
 def test_error_names_the_file_with_two_tokens() -> None:
     Path("token").write_text(f"{TOKEN}\n{TOKEN}\n")
     with pytest.raises(ConfigError, match=r"the token in .*token contains whitespace"):
         read_token()
-
-
-def test_command_reports_a_token_in_utf16(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(os, "environ", dict(os.environ))  # the option sets a variable
-    Path("token").write_text(TOKEN, "utf-16")
-    assert "is not UTF-8" in dengine("get", "k", "--token-file", "token", status=2).stderr
