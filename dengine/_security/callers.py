@@ -7,18 +7,24 @@ from base64 import b64decode
 from collections.abc import Mapping
 from functools import lru_cache
 
-from dengine._core.http.access import Caller, Permission
+from dengine._core.http.access import UNRESTRICTED, Caller, Permission
 from dengine._security.tokens import (
     MAX_TOKENS,
     OPERATOR_NAME,
     PERMISSIONS,
     decode_record,
     hashed,
+    is_marker,
     owners,
 )
 
 ANONYMOUS = Caller("", ())
+UNKNOWN_CERTIFICATE = Caller("", ())  # it needs a token, and this node knows of none
 OPERATOR = Caller(OPERATOR_NAME, ((Permission.ADMIN, b""),))
+
+
+def is_known(caller: Caller) -> bool:
+    return bool(caller.name) or caller is UNRESTRICTED
 
 
 def parse_authorization(authorization: bytes) -> str:
@@ -40,7 +46,10 @@ def parse_authorization(authorization: bytes) -> str:
 def find_caller(
     records: Mapping[bytes, bytes], authorization: bytes | None, certificate: tuple[str, ...]
 ) -> Caller:
-    """Return the caller, or ANONYMOUS if unknown. A token takes precedence over a certificate."""
+    """Return the caller, UNKNOWN_CERTIFICATE if its certificate's token was revoked, or ANONYMOUS.
+
+    A token takes precedence over a certificate.
+    """
     if authorization is not None:
         token = parse_authorization(authorization)
         name = token.partition(".")[0]
@@ -50,6 +59,8 @@ def find_caller(
         return caller_from_record(name, found)
     for each in certificate:
         if (owner := owners(records).get(each)) is not None:
+            if is_marker(owner):  # the token of its next name might permit more
+                return UNKNOWN_CERTIFICATE
             return caller_from_record(owner, records[owner.encode()])
     return ANONYMOUS
 

@@ -3,6 +3,9 @@
 Nodes store only a hash of each token. The records are replicated state, so a revocation takes
 effect on every node that is in contact with its leader. A token may be bound to a client
 certificate instead of having a secret.
+
+Where tokens are not required, a certificate that never had one is unrestricted. So each certificate
+that gets a token also gets a *marker*, a record that outlives the token and grants nothing.
 """
 
 from __future__ import annotations
@@ -32,6 +35,9 @@ CHECK_BYTES = 3  # checksum that detects a truncated or mistyped token
 MAX_TOKENS = 10_000  # per cluster
 OPERATOR_NAME = "local"  # name of the admin token that each node creates for its operator
 OPERATOR_START = rf"{OPERATOR_NAME}\.".encode()  # matches the start of its file
+# The start of a marker's name. Release 0.10 takes a marker for a token without permissions. The
+# hyphen sorts first, so the certificate's real token wins there as long as it exists.
+MARKER = "-certificate-"
 
 
 class Grant(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -171,11 +177,22 @@ def create_operator_token(files: Files) -> bytes:
 
 
 # ------------------------------------------------------------------------------------------ records
+def marker_for(certificate: str) -> tuple[bytes, bytes]:
+    """Return the name and the record of a certificate's marker."""
+    name = f"{MARKER}{hashed(certificate)[:16].hex()}"
+    return name.encode(), Record(certificate=certificate).encode()
+
+
+def is_marker(name: str) -> bool:
+    return name.startswith(MARKER)
+
+
 _owners: tuple[Mapping[bytes, bytes], dict[str, str]] = {}, {}
 
 
 def owners(records: Mapping[bytes, bytes]) -> dict[str, str]:
-    """Map certificate names to token names. Cached until `records` is replaced.
+    """Map certificate names to the names of their tokens, or of their markers if those are revoked.
+    Cached until `records` is replaced.
 
     Version 0.2 allowed several tokens per certificate. The last name in sort order wins, so that
     all nodes agree regardless of the order in which they learned of the tokens.
@@ -184,9 +201,9 @@ def owners(records: Mapping[bytes, bytes]) -> dict[str, str]:
     cached_for, found = _owners
     if cached_for is not records:
         found = {
-            fields.certificate: name.decode()
-            for name in sorted(records)
-            if (fields := decode_record(records[name])).certificate
+            fields.certificate: name
+            for name in sorted(map(bytes.decode, records), key=lambda n: (not is_marker(n), n))
+            if (fields := decode_record(records[name.encode()])).certificate
         }
         _owners = records, found
     return found

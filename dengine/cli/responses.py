@@ -80,3 +80,4 @@ class Tokens(TypedDict):
     """The response to GET /admin/tokens."""
 
     tokens: list[Token]
+    revoked_certificates: NotRequired[list[str]]

@@ -161,7 +161,10 @@ def change(
 @click.argument("name", metavar="NAME")
 @common_options
 def revoke(name: str, health: str, timeout: float) -> None:
-    """Revoke a token on all nodes."""
+    """Revoke a token on all nodes.
+
+    A certificate that was bound to it is refused until it gets another token.
+    """
     send("DELETE", f"/{check_name(name)}", health, timeout)
     click.echo(f"revoked token {name}")
 
@@ -171,7 +174,8 @@ def revoke(name: str, health: str, timeout: float) -> None:
 @common_options
 def list_tokens(health: str, timeout: float, *, as_json: bool) -> None:
     """List all tokens and their permissions."""
-    found = send("GET", "", health, timeout)["tokens"]
+    listing = send("GET", "", health, timeout)
+    found = listing["tokens"]
     if as_json:
         click.echo(json.dumps(found))
         return
@@ -192,6 +196,8 @@ def list_tokens(health: str, timeout: float, *, as_json: bool) -> None:
             time.strftime("%Y-%m-%d", time.gmtime(each["made"])),
         )
     console(wide=True).print(table)
+    if revoked := listing.get("revoked_certificates"):
+        click.echo(f"revoked certificates: {' '.join(map(as_word, revoked))}")
 
 
 def as_word(text: str) -> str:

@@ -23,3 +23,15 @@ def swap(
 
 def records(driver: Driver) -> dict[bytes, bytes]:
     """Return this node's token records by name. Each change replaces the dict."""
+
+def unapplied(driver: Driver) -> list[tuple[int, bytes, bytes]]:
+    """Return the index, name and new record of each change in the log that is not applied yet."""
+
+def applied(driver: Driver) -> int:
+    """Return the index of the last entry that the records reflect."""
+
+def is_stored(driver: Driver, index: int) -> bool:
+    """Return whether this node's own log is as durable up to `index` as its settings demand."""
+
+def is_empty(driver: Driver) -> bool:
+    """Return whether this node started without data, and has yet to get the records."""

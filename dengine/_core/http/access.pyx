@@ -149,7 +149,7 @@ cdef class Guard:
         """Return the caller for an Authorization header and the names in a client certificate."""
         cdef Caller found = self.find(self.driver.core.state.tokens.records, authorization,
                                       certificate)
-        if found is UNRESTRICTED:
+        if not found.name:
             return found
         # Copy it: `find` may return an object that several nodes share.
         found = Caller(found.name, found.grants)
@@ -172,7 +172,8 @@ cdef class Authorizer:
         if self.records is not records or self.cached_authorization != self.authorization:
             self.caller = self.guard.authenticate(self.authorization, self.certificate)
             self.cached_authorization = self.authorization
-            self.records = records
+            # An unknown caller can become known while the records stay the same.
+            self.records = records if self.caller.name or self.caller is UNRESTRICTED else None
         return self.caller
 
     # -------------------------------------------------------------------------------- browsers

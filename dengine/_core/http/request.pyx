@@ -306,7 +306,7 @@ cdef class RequestReader:
         """Authorize a single-key request. Python handlers do their own checks."""
         cdef Request *r = &self.request
         cdef Caller caller = self.auth.current_caller()
-        if not caller.name and self.auth.authorization is None:
+        if not caller.name and self.auth.authorization is None and not self.auth.certificate:
             r.problem = NO_TOKEN
         elif not caller.name:                   # the token may not have replicated here yet
             self.respond = self.auth.guard.on_unknown

@@ -154,8 +154,7 @@ cdef class ResponseWriter:
     cdef int check_permissions(self) except -1:
         """Abort a response in progress if the caller's token has been changed or revoked."""
         cdef dict records = self.auth.guard.driver.core.state.tokens.records
-        if (self.records is not records and self.caller is not UNRESTRICTED
-                and (self.endless or self.started)):
+        if self.records is not records and has_credentials(self) and (self.endless or self.started):
             if self.caller.equals(self.current_caller()):
                 self.records = records
             else:
@@ -176,7 +175,7 @@ cdef class ResponseWriter:
     def current_caller(self) -> Caller:
         """Authenticate again, against the current token records."""
         cdef Guard guard = self.auth.guard
-        if self.caller is UNRESTRICTED or self.records is guard.driver.core.state.tokens.records:
+        if not has_credentials(self) or self.records is guard.driver.core.state.tokens.records:
             return self.caller
         return guard.authenticate(self.authorization, self.auth.certificate)
 
@@ -1323,3 +1322,8 @@ cdef int reject_excess(Connection connection) except -1:
                          "token, use fewer or shorter prefixes")
     connection.reject(BODY_TOO_LARGE if reader.phase == BODY else HEADERS_TOO_LARGE)
     return connection.process()
+
+
+cdef inline bint has_credentials(ResponseWriter writer) except -1:
+    """A certificate counts even without a token, as it may get one during the response."""
+    return writer.caller is not UNRESTRICTED or len(writer.auth.certificate) != 0

@@ -1,6 +1,6 @@
 """Encodes and decodes commands, and enforces key and value size limits. See command.pxd."""
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.string cimport memcpy
+from libc.string cimport memcmp, memcpy, strlen
 
 from dengine._core.base.fields cimport (put_u32, put_u64, put_u8, read_from, take_u32, take_u64,
                                         take_u8)
@@ -14,6 +14,8 @@ from dengine.errors import RequestError, RevisionError, TooLargeError
 
 cdef enum:
     TICK_BYTES = 16             # replicated time and the horizon
+
+cdef const char *MARKER = b"-certificate-"      # see dengine/_security/tokens.py
 
 cdef packed struct CommandHeader:
     uint8_t op
@@ -193,8 +195,9 @@ cdef bint only_deletes(const char *p, size_t n, bint reads) noexcept nogil:
         return False
     if c.op == TXN:
         return parts_only_delete(c.changes, reads)
-    if c.op == TOKEN:                           # a revocation
-        return c.compare == REPLACE and c.value_size == 0
+    if c.op == TOKEN:                           # a revocation, or the marker that precedes one
+        return (c.compare == REPLACE and c.value_size == 0) or (
+            c.key_size > strlen(MARKER) and memcmp(c.key, MARKER, strlen(MARKER)) == 0)
     if c.op != BATCH:
         return c.op == DELETE or c.op == DELETE_IF or c.op == REVOKE
     for _ in range(c.count):

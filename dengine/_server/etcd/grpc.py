@@ -250,7 +250,6 @@ class Grpc:
                     if (
                         call.endless
                         and call.caller
-                        and call.caller is not UNRESTRICTED
                         and not call.caller.equals(self.current_caller(call))
                     ):
                         call.abort(invalid_token())

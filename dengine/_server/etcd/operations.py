@@ -10,11 +10,13 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from enum import Enum, auto
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dengine._core.calls import history
 from dengine._core.http.access import UNRESTRICTED, Caller
 from dengine._model.outcomes import failure
+from dengine._security.callers import ANONYMOUS, is_known
 from dengine._security.tokens import token_error
 from dengine._server import gate
 from dengine._server.etcd.cluster import Members, Quorum
@@ -216,7 +218,7 @@ class Operations:
         caller = await self.admission.identify(request, rule, stale=stale)
         if caller is None:
             raise failure("NO_LEADER")
-        if caller.name:
+        if is_known(caller):
             rule.check(caller)
             return caller
         if "authorization" not in request.headers:
@@ -231,10 +233,13 @@ class Operations:
             raise authentication_is_off()
         data = token.encode(errors="replace")
         # This node may not have applied the token yet, if the token is new or after a restart.
-        is_known = self.admission.guard.authenticate(data, ()).name
-        if not (is_known or token_error(token.strip()) or await self.admission.confirm()):
+        current_caller = partial(self.admission.guard.authenticate, data, ())
+        caller: Caller | None = current_caller()
+        if caller is ANONYMOUS and not token_error(token.strip()):
+            caller = await self.admission.check_again(current_caller)
+        if caller is None:
             raise leader_unreachable()
-        if not self.admission.guard.authenticate(data, ()).name:
+        if not caller.name:
             raise EtcdError(
                 INVALID, "etcdserver: authentication failed, invalid user ID or password"
             )

@@ -2,6 +2,10 @@
 
 Compiled code (_core/http/access.pyx) does the same for single keys. Tokens are looked up in
 dengine/_security/tokens.py. A node that requires no token still checks one that it is shown.
+
+A node calls a token invalid only once a leader has confirmed the records and its own log holds all
+that it has applied. After a restart, it may not know that the last entries of that log are
+committed. Until it does, it treats the tokens that they change as unknown.
 """
 
 from __future__ import annotations
@@ -11,17 +15,26 @@ import hmac
 from collections.abc import Callable
 from functools import partial
 from inspect import isawaitable
+from time import monotonic
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
+from dengine._core.calls import tokens
 from dengine._core.http.access import UNRESTRICTED, Caller, Guard, Permission
 from dengine._core.http.response import Problem
 from dengine._model.names import ADMIN_TOKEN_FILE
 from dengine._model.outcomes import OUTCOMES
-from dengine._security.callers import ANONYMOUS, OPERATOR, find_caller, parse_authorization
+from dengine._security.callers import (
+    ANONYMOUS,
+    OPERATOR,
+    UNKNOWN_CERTIFICATE,
+    find_caller,
+    is_known,
+    parse_authorization,
+)
 from dengine._security.permissions import forbidden
-from dengine._security.tokens import OPERATOR_NAME, hashed, token_error
+from dengine._security.tokens import OPERATOR_NAME, decode_record, hashed, is_marker, token_error
 from dengine._server import gate
 from dengine._server.http.handler import (
     PUTS_PATH,
@@ -41,6 +54,7 @@ if TYPE_CHECKING:
     from dengine._security.tls import PeerCertificate
 
 BARRIER_S = 1.0  # timeout of the read that refreshes the token records
+POLL_S = 0.002  # between looks at the log while it is being written
 OPERATING = Permission.ADMIN | Permission.BACKUP  # to change the cluster, or to copy it
 
 
@@ -65,6 +79,14 @@ PUBLIC, ANY_TOKEN = Rule(0, public=True), Rule(0)
 BY_OPERATION = Rule(0, by_key=True)  # the request names its operations
 
 
+class Change(NamedTuple):
+    """A change of a token in the log, with the certificate that it binds the token to, if any."""
+
+    entry: int
+    name: str
+    certificate: str
+
+
 class Admission:
     """A node's access control. `operator_hash` is the hash of its operator token, and `eventual` is
     whether reads default to eventual consistency."""
@@ -77,6 +99,12 @@ class Admission:
         self.required = required
         self.eventual = eventual
         self.is_query: Callable[[Request], bool] = lambda _: False  # of a state machine
+        self.has_confirmed = False  # since the start
+        self.unapplied = [
+            Change(index, name.decode(), decode_record(record).certificate)
+            for index, name, record in tokens.unapplied(engine._driver)
+            if not is_marker(name.decode())
+        ]
         self.guard = Guard(engine._driver, required, self.find_caller, names_of, self.on_unknown)
 
     def find_caller(
@@ -84,11 +112,31 @@ class Admission:
     ) -> Caller:
         token = parse_authorization(authorization or b"")
         if not self.required and token_error(token):  # the header may be meant for a proxy
-            caller = find_caller(records, None, certificate)
-            return UNRESTRICTED if caller is ANONYMOUS else caller
-        if hmac.compare_digest(self.operator_hash, hashed(token)):
+            authorization = None
+        elif hmac.compare_digest(self.operator_hash, hashed(token)):
             return OPERATOR
-        return find_caller(records, authorization, certificate)
+        caller = find_caller(records, authorization, certificate)
+        if authorization is not None:
+            return ANONYMOUS if self.may_have_changed(caller, ()) else caller
+        if not certificate:
+            return ANONYMOUS if self.required else UNRESTRICTED
+        if self.may_have_changed(caller, certificate):
+            return UNKNOWN_CERTIFICATE
+        if caller is ANONYMOUS:
+            return UNKNOWN_CERTIFICATE if self.required or self.lacks_records() else UNRESTRICTED
+        return caller
+
+    def may_have_changed(self, caller: Caller, certificate: tuple[str, ...]) -> bool:
+        """Return whether this node may have applied a change for the caller before its restart, and
+        has yet to apply it again."""
+        return not self.has_confirmed and any(
+            change.entry > tokens.applied(self.engine._driver)
+            for change in self.unapplied
+            if change.name == caller.name or change.certificate in certificate
+        )
+
+    def lacks_records(self) -> bool:
+        return not self.has_confirmed and tokens.is_empty(self.engine._driver)
 
     def protect(self, rule: Rule, handler: Handler, stale: bool) -> Handler:
         """Wrap the handler with its route's rule. For `stale`, see `identify`."""
@@ -102,6 +150,10 @@ class Admission:
     async def admit(
         self, rule: Rule, handler: Handler, stale: bool, request: Request
     ) -> Response | Problem:
+        is_unchecked = request.caller is UNKNOWN_CERTIFICATE and self.lacks_records()
+        if is_unchecked and stale and rule == ANY_TOKEN and not self.required:
+            response = handler(request)  # an operator must be able to see why it has no data
+            return await response if isawaitable(response) else response
         may_be_stale = stale or self.is_stale_read(request)
         may_be_stale |= request.path == PUTS_PATH  # its handler then refuses every put
         if not (may_be_stale or self.guard.is_current) and request.caller.name:
@@ -109,8 +161,8 @@ class Admission:
         caller = await self.identify(request, rule, stale=may_be_stale)
         if caller is None:
             return unconfirmed(request) if rule.permission & OPERATING else no_leader(request)
-        if not caller.name:
-            return unknown(request)
+        if not is_known(caller):
+            return unknown(request, caller)
         try:
             rule.check(caller)
         except AccessError as error:
@@ -123,18 +175,34 @@ class Admission:
             return await self.admit(rule, handler, stale, request)
 
     async def identify(self, request: Request, rule: Rule, *, stale: bool) -> Caller | None:
-        """Return the caller, whose name is empty if it is unknown, or None if the node cannot tell
-        because it has no leader. With `stale`, the local token records are good enough, even though
-        they may miss recent revocations. To operate the cluster, they never are."""
+        """Return the caller, who may be unknown, or None if the node cannot tell because it has no
+        leader. With `stale`, the local token records are good enough, even though they may miss
+        recent revocations. To operate the cluster, they never are."""
         if rule.permission & OPERATING and request.current_caller().name not in ("", OPERATOR_NAME):
-            return request.current_caller() if await self.confirm(None) else None
-        if not (self.guard.is_current or stale or await self.confirm()):
+            if not await self.confirm(None):
+                return None
+        elif not (self.guard.is_current or stale or await self.confirm()):
             return None
         caller = request.current_caller()
-        token = token_of(request)
-        if caller.name or token is None or token_error(token) or is_operator(token):
-            return caller
-        return request.current_caller() if await self.confirm() else None  # the token may be new
+        token = token_of(request) or ""
+        if caller is UNKNOWN_CERTIFICATE or (
+            caller is ANONYMOUS and not (token_error(token) or is_operator(token))
+        ):
+            return await self.check_again(request.current_caller)
+        return caller
+
+    async def check_again(self, current_caller: Callable[[], Caller]) -> Caller | None:
+        """Authenticate a caller whose token may be new. Return None if this node cannot tell, or
+        could forget a refusal in a crash."""
+        if not await self.confirm():
+            return None
+        caller, driver = current_caller(), self.engine._driver
+        index, ends = tokens.applied(driver), monotonic() + BARRIER_S
+        while not (is_known(caller) or tokens.is_stored(driver, index)):
+            if monotonic() > ends:
+                return None
+            await asyncio.sleep(POLL_S)
+        return caller
 
     def is_stale_read(self, request: Request) -> bool:
         """Return whether the request is a read with eventual consistency."""
@@ -152,6 +220,7 @@ class Admission:
         except (Error, TimeoutError):
             return False
         self.guard.confirm(epoch)
+        self.has_confirmed = True
         return True
 
     async def on_unknown(self, writer: ResponseWriter) -> None:
@@ -161,7 +230,7 @@ class Admission:
             caller = await self.identify(request, ANY_TOKEN, stale=True)
             if caller is None:
                 return no_leader(request)
-            return retry_now(request) if caller.name else unknown(request)
+            return retry_now(request) if is_known(caller) else unknown(request, caller)
 
         headers = (
             {}
@@ -182,8 +251,13 @@ def is_operator(token: str) -> bool:
     return token.startswith(f"{OPERATOR_NAME}.")
 
 
-def unknown(request: Request) -> Response | Problem:
+def unknown(request: Request, caller: Caller) -> Response | Problem:
     """Return the 401 response for an unknown caller."""
+    if caller is UNKNOWN_CERTIFICATE:
+        return unauthorized(
+            "this client certificate has no token, or its token was revoked; it gets one with "
+            "`dengine token new NAME --for-certificate NAME`"
+        )
     token = token_of(request)
     if token is None:
         return Problem.NO_TOKEN

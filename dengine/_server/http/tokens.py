@@ -6,6 +6,7 @@ that they never see it either.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
 import msgspec
@@ -13,11 +14,14 @@ import msgspec
 from dengine._core.calls import tokens
 from dengine._core.http.body import without_bom
 from dengine._security.tokens import (
+    MARKER,
     MAX_TOKENS,
     OPERATOR_NAME,
     Record,
     check_name,
     decode_record,
+    is_marker,
+    marker_for,
     new_grant,
     new_record,
     new_token,
@@ -25,7 +29,7 @@ from dengine._security.tokens import (
     public_fields,
 )
 from dengine._server.http.handler import Request, Response, as_json, problem_response, with_problems
-from dengine.errors import RequestError
+from dengine.errors import Error, RequestError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
@@ -34,6 +38,7 @@ if TYPE_CHECKING:
 PATH = "/admin/tokens"
 HASH_BYTES = 32
 ATTEMPTS = 8  # for an update that races with others
+FOLLOW_UP_S = 1.0  # timeout of the entry that follows a change
 EXAMPLE = '{"rights": ["read"], "prefixes": ["app/"]}'
 
 
@@ -81,14 +86,13 @@ class Tokens:
     async def all(self, request: Request) -> Response:
         request.parameters()
         await self.engine._pin(consistency="linearizable")
-        return as_json(
-            {
-                "tokens": [
-                    public_fields(name.decode(), record)
-                    for name, record in sorted(self.records.items())
-                ]
-            }
-        )
+        listed = [
+            public_fields(name.decode(), record)
+            for name, record in sorted(self.records.items())
+            if not is_marker(name.decode())
+        ]
+        revoked = sorted(name for name, owner in owners(self.records).items() if is_marker(owner))
+        return as_json({"tokens": listed} | ({"revoked_certificates": revoked} if revoked else {}))
 
     @property
     def records(self) -> dict[bytes, bytes]:
@@ -100,7 +104,7 @@ class Tokens:
         body = parse_body(request)
         token = "" if body.hash or body.certificate else new_token(name)
         record = build_record(body, token)
-        if len(self.records) >= MAX_TOKENS:
+        if sum(not is_marker(each.decode()) for each in self.records) >= MAX_TOKENS:
             raise RequestError(f"the limit of {MAX_TOKENS} tokens is reached; revoke some first")
         if record.certificate:
             await self.engine._pin(consistency="linearizable")
@@ -112,6 +116,7 @@ class Tokens:
                 "token_exists",
                 409,
             )
+        await self.follow_up(record.certificate)
         return granted(name, record.encode(), token)
 
     async def change(self, request: Request) -> Response:
@@ -142,7 +147,10 @@ class Tokens:
                 made=old.made,
                 certificate=body.certificate or old.certificate,
             )
+            if record.certificate != old.certificate:
+                await self.mark(old.certificate)
             if not await tokens.swap(self.engine, name.encode(), before, record.encode()):
+                await self.follow_up(record.certificate)
                 return granted(name, record.encode())
         return problem_response(
             f"The token {name} kept being modified concurrently. Nothing was changed. Try again.",
@@ -155,7 +163,7 @@ class Tokens:
         owner = owners(self.records).get(certificate, name)
         return (
             None
-            if owner == name
+            if owner == name or is_marker(owner)
             else problem_response(
                 f"The certificate {certificate} is already bound to the token {owner}. Update or "
                 "revoke that token.",
@@ -166,9 +174,31 @@ class Tokens:
 
     async def revoke(self, request: Request) -> Response:
         name = token_name(request)
+        await self.engine._pin(consistency="linearizable")
+        await self.mark(decode_record(self.records.get(name.encode(), b"")).certificate)
         if await tokens.replace(self.engine, name.encode(), b""):
             return missing(name)
+        await self.follow_up()
         return as_json({"revoked": name})
+
+    async def mark(self, certificate: str) -> None:
+        """Give the certificate, if any, a marker before it loses its token."""
+        name, record = marker_for(certificate)
+        if certificate and name not in self.records:
+            await tokens.create(self.engine, name, record)
+
+    async def follow_up(self, certificate: str = "") -> None:
+        """Write another entry after a change. With it, each node's log records that the change is
+        committed, so that the node can use the token after a restart without a leader.
+
+        For a certificate, that entry is its marker, which a node of release 0.10 would not write
+        when it revokes the token. Otherwise it deletes a name that no record has.
+        """
+        with suppress(Error):  # the change itself has succeeded
+            if certificate:
+                await tokens.create(self.engine, *marker_for(certificate), timeout=FOLLOW_UP_S)
+            else:
+                await tokens.replace(self.engine, MARKER.encode(), b"", timeout=FOLLOW_UP_S)
 
 
 def missing(name: str) -> Response:
@@ -183,6 +213,8 @@ def token_name(request: Request) -> str:
             f"the name {name} is reserved for the admin.token in each node's data "
             "directory; choose another"
         )
+    if is_marker(name):
+        raise RequestError(f"names that begin with {MARKER} are reserved; choose another")
     return check_name(name)
 
 
