@@ -61,4 +61,4 @@ def pem_path(file: str, advice: str) -> Iterator[str]:
 
 def count_blocks(pem: bytes) -> int:
     """Count the blocks that OpenSSL finds. It allows a mark at the start of the file."""
-    return len(re.findall(rb"(?m)(?:^|\A\xef\xbb\xbf)-----BEGIN .*-----\s*$", pem))
+    return len(re.findall(rb"(?m)(?:^|\A\xef\xbb\xbf)-----BEGIN [^\r\n]*-----[ \t\r]*$", pem))

@@ -89,6 +89,8 @@ def test_ca_in_a_bundle_is_loaded_or_refused(count: Callable[[], int]) -> None:
     for encoding in "utf-8-sig", "utf-16":
         Path("ca.crt").write_bytes(first.encode(encoding) + second.encode(encoding))
         assert count() == 2
+    Path("ca.crt").write_text(first + second, newline="\r")
+    assert count() == 2
     Path("ca.crt").write_text(f"{first}# {second}")
     assert count() == 1
     for bundle in (
