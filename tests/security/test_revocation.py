@@ -191,7 +191,8 @@ def test_node_without_data_grants_a_certificate_only_its_status(tmp_path: Path) 
     try:
         cluster.start(1)
         assert request(node.health, "GET", "/admin/status").status == 200
-        assert request(node.health, "PUT", "/admin/tokens/mine", b"{}").status == 503
+        refusal = request(node.health, "PUT", "/admin/tokens/mine", b"{}")
+        assert (refusal.status, refusal.json["detail"][:19]) == (503, "No leader confirmed")
         cluster.start(2)
         eventually("it serves", lambda: cluster.put(1, "k", "1").status == 200, WAIT_S)
     finally:
