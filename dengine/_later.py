@@ -38,6 +38,7 @@ MODULES = {
     "offsets": "dengine._values.offsets",
     "once": "dengine._api.once",
     "pathlib": "pathlib",
+    "pem": "dengine._system.pem",
     "pins": "dengine._shared.pins",
     "read_view": "dengine._embedded.read_view",
     "readers": "dengine._shared.readers._sync",
@@ -79,7 +80,7 @@ if TYPE_CHECKING:
     from dengine._shared import attachment, launch, messages, pins, streams
     from dengine._shared.readers import _async as readers_async
     from dengine._shared.readers import _sync as readers
-    from dengine._system import logs
+    from dengine._system import logs, pem
     from dengine._values import codecs, models, offsets
     from dengine.config import _load as config_load
     from dengine.config import _schema as config_schema
