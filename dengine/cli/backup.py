@@ -413,6 +413,11 @@ def restore(file: str, directory: str, min_timeout_ms: int | None, node_id: int)
         f"{directory}: {contents}, revision {info['revision']}, node {node_id} of "
         f"cluster {info['cluster']:016x}"
     )
+    click.echo(
+        "warning: access tokens are as of the backup: later ones are gone, and those that were "
+        "revoked since are valid again",
+        err=True,
+    )
 
 
 def audit(files: Files, node: int, command: str, what: str, **details: object) -> None:

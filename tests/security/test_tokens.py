@@ -284,7 +284,8 @@ def test_backup_includes_tokens(tmp_path: Path) -> None:
 
     run(write())
     for command, *names in (("backup", "old", "file"), ("restore", "file", "new")):
-        cli(command, *(str(tmp_path / name) for name in names), status=0)
+        done = cli(command, *(str(tmp_path / name) for name in names), status=0)
+    assert "access tokens are as of the backup" in done.stderr
     assert run(read()) == {b"web": record}
 
 
