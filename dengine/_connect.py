@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from dengine import _later as later
 from dengine._model.names import SOCKET_FILE
 from dengine._model.without_core import require_core
+from dengine._system.addresses import shown_address, with_shown_addresses
 from dengine.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -109,7 +110,9 @@ def parse(url: Url) -> Target:
     if isinstance(url, os.PathLike):
         return Target(os.fspath(url), [], {})
     if not isinstance(url, str) or not url.strip() or url != url.strip():
-        shown = re.sub(r"//.*@", "//…@", repr(url))  # it may have a password
+        shown = (
+            repr(shown_address(url)) if isinstance(url, str) else with_shown_addresses(repr(url))
+        )
         raise ConfigError(f"{shown} is not a URL; {FORMS}")
     if ":" not in url or os.path.splitdrive(url)[0]:  # C: is not a scheme on Windows
         return Target(url, [], {})
@@ -122,7 +125,7 @@ def parse(url: Url) -> Target:
     if scheme == "file":
         path = re.sub(r"^//(localhost)?(?=/)", "", rest)
         if not path or path.startswith("//"):
-            raise ConfigError(f"{url!r} names no local directory; {FORMS}")
+            raise ConfigError(f"{shown_address(url)!r} names no local directory; {FORMS}")
         return Target(later.urls.unquote(path), [], options_in(query, DIRECTORY_OPTIONS))
     if scheme == "unix":
         return Target("", [f"unix:{rest}"], options_in(query, CLIENT_OPTIONS))
@@ -144,8 +147,10 @@ def options_in(query: str, parsers: dict[str, Parser]) -> dict[str, object]:
         try:
             options[name] = parsers[name](text)
         except (KeyError, ValueError):
+            is_name = text.strip("=") and re.fullmatch("[A-Za-z_-]{1,20}", name)  # and no token
+            shown = name if is_name else "…"
             raise ConfigError(
-                f"invalid URL option {name!r}; a directory takes strategy=DiskFirst|MemFirst and "
+                f"invalid URL option {shown!r}; a directory takes strategy=DiskFirst|MemFirst and "
                 "count_downtime=true|false, and a cluster takes timeout=SECONDS"
             ) from None
     return options

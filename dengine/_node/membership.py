@@ -8,6 +8,7 @@ import contextlib
 from dengine._core.node import change, status
 from dengine._node.connections import CONNECT_S, Connections
 from dengine._node.join import identify
+from dengine._system.addresses import shown_address
 from dengine.config._schema import is_address
 from dengine.errors import (
     OutcomeUnknownError,
@@ -29,7 +30,7 @@ async def change_members(
     that nothing was changed, and OutcomeUnknownError that the change may still take effect.
     """
     if what == "add" and not is_address(address):
-        raise RequestError(f"{address!r} is not a valid address; use host:port")
+        raise RequestError(f"{shown_address(address)!r} is not a valid address; use host:port")
     await commit_change(own, what, node, address, promote=promote)
     if what == "add" and await has_unknown_data(own, node, address):
         problem = (

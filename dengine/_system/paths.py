@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 
+from dengine._system.addresses import shown_address
 from dengine.errors import ConfigError
 
 IPV4 = r"\d{1,3}(\.\d{1,3}){3}"
@@ -59,9 +60,8 @@ def store_path(path: str | bytes | os.PathLike[str] | os.PathLike[bytes]) -> str
     if not os.path.lexists(text):
         for pattern, meaning in MISTAKES.items():
             if re.search(pattern, text):
-                shown = text.rpartition("@")[2]  # a URL may have a password
                 raise ConfigError(
-                    f"{shown!r} looks like {meaning}; to use it as the name of a new "
-                    "store, create that directory first"
+                    f"{shown_address(text)!r} looks like {meaning}; to use it as the name of a "
+                    "new store, create that directory first"
                 )
     return text

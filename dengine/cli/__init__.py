@@ -10,6 +10,7 @@ import click
 
 from dengine import errors
 from dengine._model.without_core import unavailable
+from dengine._system.addresses import with_shown_addresses
 from dengine.cli.arguments import Group
 from dengine.cli.credentials import add_credential_options
 from dengine.cli.output import print_error, status_of
@@ -124,10 +125,10 @@ def missing_command(name: str) -> click.Command:
 
 
 def without_secrets(message: str) -> str:
-    """Redact tokens. Messages quote arguments, and a token may be passed in the wrong place."""
+    """Redact tokens and URLs. Messages quote arguments, which may be in the wrong place."""
     from dengine._security.tokens import redacted  # lazy, as it loads msgspec
 
-    return redacted(message)
+    return redacted(with_shown_addresses(message))
 
 
 @click.group(

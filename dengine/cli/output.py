@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, BinaryIO, TextIO
 import click
 
 from dengine._system import stdio
+from dengine._system.addresses import with_shown_addresses
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -69,9 +70,9 @@ def console(*, wide: bool = False) -> Console:
 
 
 def print_error(text: str) -> None:
-    """Print one line on stderr, ignoring write errors."""
+    """Print one line on stderr, without the secrets of addresses, and ignore write errors."""
     try:
-        click.echo(f"dengine: {text}", err=True)
+        click.echo(f"dengine: {with_shown_addresses(text)}", err=True)
     except OSError:
         discard_output(sys.stderr)
 

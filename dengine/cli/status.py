@@ -61,7 +61,6 @@ def status(
     prints one line of JSON per refresh. Exits with status 3 if no node responds.
     """
     urls = [url.rstrip("/") for url in split_endpoints(health)]
-    admin.refuse_password(health)
     take: Callable[[], list[Report]] = partial(sample, urls, timeout)
     if directory is not None:
         store = click.get_current_context().with_resource(attached(directory, "health"))

@@ -8,6 +8,7 @@ from contextlib import suppress
 from urllib.parse import urlsplit
 
 from dengine import errors
+from dengine._system.addresses import shown_address
 
 PORTS = {"http": 80, "https": 443}
 UNIX = r"(?i:unix):(?![0-9]+/*\s*(?:,|$))"  # unix:8081 is a host and a port
@@ -19,15 +20,31 @@ def split_endpoints(endpoints: str | Iterable[str]) -> list[str]:
     """Return the endpoints of one or more comma-separated lists.
 
     A scheme applies to all later hosts that have none, as in `https://a,b`. Of two, https wins.
+    Raises ConfigError for a password or a query. Either may have a comma, so no part is quoted.
     """
     urls = []
     scheme = ""
     for text in [endpoints] if isinstance(endpoints, str) else endpoints:
         for url in filter(None, map(str.strip, re.findall(LISTED, text))):
+            if may_have_secret(url):
+                raise secret_error(text)
             if scheme.lower() != "https://" and (given := re.match("(?i)https?://", url)):
                 scheme = given[0]
             urls.append(url if has_scheme(url) else scheme + url.removeprefix("//"))
     return urls
+
+
+def may_have_secret(url: str) -> bool:
+    """The path of a socket may contain any character."""
+    return bool(re.search("[@=]|[?#].", url)) and not re.match("(?i)unix:(?!//[^/])", url)
+
+
+def secret_error(text: str) -> errors.ConfigError:
+    what = "a query or a fragment" if re.match("[^@]*[?#=]", text) else "a password"
+    return errors.ConfigError(
+        f"endpoint {shown_address(text.strip())!r}: must not contain {what}, which would appear in "
+        "logs; remove it, and pass a token with token=, --token-file or $DENGINE_ACCESS_TOKEN"
+    )
 
 
 def has_scheme(url: str) -> bool:
@@ -42,28 +59,27 @@ def socket_path_of(text: str) -> str:
     """Return the absolute path in unix:PATH or unix:///PATH. Raises ConfigError."""
     url = text.strip()
     path = url[len("unix:") :]
+    label = f"endpoint {shown_address(url)!r}"
+    if re.search(r"\?\w+=", path) and not os.path.exists(path):
+        raise secret_error(url)
     if not hasattr(socket, "AF_UNIX"):
-        raise errors.ConfigError(
-            f"endpoint {url!r}: this system has no Unix sockets; use http://HOST:PORT"
-        )
+        raise errors.ConfigError(f"{label}: this system has no Unix sockets; use http://HOST:PORT")
     if not os.path.basename(path) or "\0" in path or re.match("//[^/]", path):
         raise errors.ConfigError(
-            f"endpoint {url!r}: is not the path of a socket; use "
-            "unix:/ABSOLUTE/PATH or unix:RELATIVE/PATH"
+            f"{label}: is not the path of a socket; use unix:/ABSOLUTE/PATH or unix:RELATIVE/PATH"
         )
     try:
         return path.removeprefix("//") if os.path.isabs(path) else os.path.join(os.getcwd(), path)
     except OSError as error:
         raise errors.ConfigError(
-            f"endpoint {url!r}: cannot find the current directory: "
-            f"{error.strerror}; use an absolute path"
+            f"{label}: cannot find the current directory: {error.strerror}; use an absolute path"
         ) from None
 
 
 def parts_of(text: str) -> tuple[str, str, int]:
     """Return the scheme, host and port of a URL or HOST:PORT. Raises ConfigError."""
     url = text.strip()
-    label = f"endpoint {url!r}"
+    label = f"endpoint {shown_address(url)!r}"
     example = "use http://HOST:PORT, and separate several with commas"
     if url.startswith((".", "~", "/")) and not url.startswith("//"):
         raise errors.ConfigError(
@@ -71,13 +87,8 @@ def parts_of(text: str) -> tuple[str, str, int]:
             f"{example}; dengine.open opens a directory, and unix:PATH names "
             "a socket"
         )
-    if "@" in url:  # checked first, because the other messages quote the URL
-        scheme = next((each for each in ("http://", "https://") if url.startswith(each)), "")
-        raise errors.ConfigError(
-            f"endpoint {scheme}…@{url.rpartition('@')[2]}: has a password, which"
-            " would appear in logs; remove it, and pass the token with "
-            "token= or in $DENGINE_ACCESS_TOKEN"
-        )
+    if may_have_secret(url):
+        raise secret_error(url)
     bare = url.lower().removeprefix("http://").removeprefix("https://").rstrip("/")
     if is_ipv6(bare) or is_ipv6(bare.rpartition(":")[0]) or ("[" in url) != ("]" in url):
         raise errors.ConfigError(
@@ -101,7 +112,7 @@ def parts_of(text: str) -> tuple[str, str, int]:
             f"{label}: has no host; use http://127.0.0.1:"
             f"{port or host or 'PORT'} for a node on this machine"
         )
-    if parts.path.strip("/") or parts.query or parts.fragment:
+    if parts.path.strip("/"):
         raise errors.ConfigError(
             f"{label}: must not have a path; use {parts.scheme}://{parts.netloc}"
         )

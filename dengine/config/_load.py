@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from dengine._system.addresses import with_shown_addresses
 from dengine._system.paths import store_path, user_path
 from dengine.config._messages import closest, explain
 from dengine.config._normalize import coerce, normalize_key
@@ -277,11 +278,11 @@ def variable(path: str) -> str:
 
 
 def _error(message: str) -> ConfigError:
-    """Return a ConfigError with control characters escaped as in TOML."""
+    """Return a ConfigError without passwords, and with control characters escaped as in TOML."""
     return ConfigError(
         "".join(
             c if c.isprintable() else f"\\u{ord(c):04X}" if ord(c) <= 0xFFFF else f"\\U{ord(c):08X}"
-            for c in message
+            for c in with_shown_addresses(message)
         )
     )
 

@@ -55,7 +55,7 @@ def explain_text(text: str, pattern: str) -> str:
 def explain_address(text: str) -> str:
     """Explain why `text` is not a valid host:port."""
     host, colon, port = text.rpartition(":")
-    if "://" in text:
+    if re.search("://|[@?]", text):
         return "is a URL"
     if not colon or not port.isdecimal():
         return "has no port"

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import tomli
 
+from dengine._system.addresses import with_shown_addresses
 from dengine._system.text import read_text
 from dengine.errors import ConfigError
 
@@ -16,7 +17,10 @@ def read_file(path: str) -> tuple[str, str]:
         raise ConfigError(f"{file}: is a directory; specify a .toml file" + _example(file))
     if not os.path.isfile(file):
         file = file.parent / (file.name.removesuffix(".toml") + ".toml")
-    return read_text(file, "specify a .toml file"), str(file)
+    try:
+        return read_text(file, "specify a .toml file"), str(file)
+    except ConfigError as error:  # the path may be a URL
+        raise ConfigError(with_shown_addresses(str(error))) from None
 
 
 def _example(directory: Path) -> str:
@@ -29,7 +33,8 @@ def parse_toml(text: str, name: str) -> dict[str, object]:
     try:
         return tomli.loads(text.removeprefix("\ufeff"))
     except tomli.TOMLDecodeError as error:
-        line = error.doc.split("\n")[error.lineno - 1]  # !a reveals invisible characters
+        line = with_shown_addresses(error.doc.split("\n")[error.lineno - 1])
+        # !a reveals invisible characters.
         raise ConfigError(f"{name}: invalid TOML: {error}; correct {line!a:.200}") from None
     except (ValueError, RecursionError) as error:  # a limit of the parser
         raise ConfigError(f"{name}: invalid TOML: {error}") from None

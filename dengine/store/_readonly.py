@@ -15,6 +15,7 @@ from dengine._model.names import SOCKET_FILE
 from dengine._node.datadir import read_meta, refuse_empty_member, setup_of
 from dengine._node.downtime import Downtime
 from dengine._node.holder_mark import watch_mark
+from dengine._system.addresses import with_shown_addresses
 from dengine._system.directories import printable
 from dengine._system.dirlock import LockTimeout, shared_lock
 from dengine._system.files import Files
@@ -98,10 +99,10 @@ def load(path: str, lock_timeout: float) -> Driver:
             raise out_of_memory() from error
         except OSError as error:
             pass_interrupt(error)
+            what = f"{printable(path)}: {error.strerror} ({printable(error.filename or path)})"
             raise StorageError(
-                f"cannot read the store {printable(path)}: {error.strerror} "
-                f"({printable(error.filename or path)}); readonly=True needs an existing store "
-                "whose files this user may read"
+                f"cannot read the store {with_shown_addresses(what)}; readonly=True needs an "
+                "existing store whose files this user may read"
             ) from None
 
 

@@ -35,11 +35,11 @@ def test_valid_endpoints(text: str, url: str) -> None:
     [
         ("https://x:1/kv", "use https://x:1$"),
         ("http://x:1/kv", "use http://x:1$"),
-        ("x:1?a=b", "use http://x:1$"),
+        ("x:1?a=b", r"'x:1\?…': must not contain a query"),
         ("::1:8081", r"in brackets; use http://\[ADDRESS\]:PORT"),
         ("http://2001:db8::1/", "in brackets"),
         ("http://[::1:8081", "in brackets"),
-        ("http://u:secret@x:1", "http://…@x:1: has a password"),
+        ("http://u:secret@x:1", "'http://…@x:1': must not contain a password"),
         (":8081", "use http://127.0.0.1:8081"),
         ("8081", "use http://127.0.0.1:8081"),
         ("http://", "has no host"),
