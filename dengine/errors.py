@@ -78,7 +78,12 @@ class RevisionError(ArgumentError, OverflowError):
 
 
 class DecodeError(RequestError, ValueError):
-    """A stored value does not fit the type with which it was read. The message names the key."""
+    """A stored value does not fit the type with which it was read.
+
+    `key` is the whole key. The message omits its last part, which may be a secret.
+    """
+
+    key = ""
 
 
 class TooLargeError(RequestError):
@@ -99,8 +104,11 @@ class NoSpaceError(RequestError):
 class ConflictError(RequestError):
     """A revision check failed. Nothing was changed.
 
-    `revision` is the key's current revision, or 0 if the key does not exist.
+    `revision` is the key's current revision, or 0 if the key does not exist. `key` is the whole
+    key. The message omits its last part, which may be a secret.
     """
+
+    key = b""
 
     def __init__(self, message: str, revision: int = 0) -> None:
         super().__init__(message)

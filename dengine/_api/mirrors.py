@@ -25,6 +25,7 @@ from dengine._api.sets import TextSet
 from dengine._model.arguments import check_consistency
 from dengine._model.types import Change, Consistency, Event, public
 from dengine._system.clock import monotonic
+from dengine._system.reasons import traceback_of
 from dengine._system.threads import start_thread
 
 if TYPE_CHECKING:
@@ -268,12 +269,12 @@ class BaseMirror(Mapping[bytes, bytes]):
             return None
         try:
             return self._on_change(Event(revision, tuple(changes)))
-        except KeyboardInterrupt:
+        except KeyboardInterrupt as error:
             if threading.current_thread() is threading.main_thread():
                 raise
-            log.exception(CALLBACK_FAILED)
-        except BaseException:  # sys.exit() would end only the thread or task of the mirror
-            log.exception(CALLBACK_FAILED)
+            log_failed_callback(error)
+        except BaseException as error:  # sys.exit() would end only the thread or task of the mirror
+            log_failed_callback(error)
         return None
 
 
@@ -452,12 +453,12 @@ class AsyncMirror(BaseMirror):
 
         try:
             await result
-        except (Exception, SystemExit):
-            log.exception(CALLBACK_FAILED)
-        except CancelledError:
+        except (Exception, SystemExit) as error:
+            log_failed_callback(error)
+        except CancelledError as error:
             if self._task is not None and self._task.cancelling():
                 raise
-            log.exception(CALLBACK_FAILED)  # something that on_change awaited was cancelled
+            log_failed_callback(error)  # something that on_change awaited was cancelled
 
 
 def release_cancellation(task: asyncio.Task[None]) -> None:
@@ -470,3 +471,7 @@ def release_cancellation(task: asyncio.Task[None]) -> None:
     if task.cancelled():
         with suppress(CancelledError):
             task.result()
+
+
+def log_failed_callback(error: BaseException) -> None:
+    log.error("%s\n%s", CALLBACK_FAILED, traceback_of(error))

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from dengine._api.blocking import resolve, run_blocking
 from dengine._api.latest import latest
 from dengine._model.arguments import Duration
+from dengine._model.names import ONCE
 from dengine._values.codecs import Codec
 from dengine.errors import ConflictError, Error, LeaseLostError, RequestError
 
@@ -73,7 +74,7 @@ async def once_async(
 def _lock_name(name: str) -> str:
     if not isinstance(name, str):
         raise TypeError(f"the name must be a str, not {type(name).__name__}")
-    return f"{name}/once"
+    return name + ONCE
 
 
 async def _keep(store: StoreLike | AsyncStoreLike, name: str, data: bytes) -> bytes:

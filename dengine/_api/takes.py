@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 from dengine._api.blocking import resolve
 from dengine._api.interfaces import AsyncWatch, Watch
 from dengine._model.interrupts import ignoring_watch_timeout
+from dengine._model.names import masked
 from dengine._model.types import Event
 from dengine.errors import Error, OutcomeUnknownError
 
@@ -50,9 +51,10 @@ async def take(
             [change] = event.changes
             if change.previous is not None:
                 return change.previous
+    name = masked(key.decode(errors="backslashreplace"))
     raise OutcomeUnknownError(
-        f"the key {key!r:.100} was deleted at revision {revision}, but the response with its value "
-        f"was lost; a watch with since={revision - 1} and previous=True may still find it"
+        f"the key {name!r:.100} was deleted at revision {revision}, but the response with its "
+        f"value was lost; a watch with since={revision - 1} and previous=True may still find it"
     )
 
 

@@ -16,6 +16,7 @@ from dengine._machines.method import ENCODER
 from dengine._machines.runner import Runner
 from dengine._machines.state import log
 from dengine._machines.verdicts import REQUEST
+from dengine._system.reasons import summary
 from dengine.errors import Error, NoSpaceError
 
 POLL_S = 0.005  # interval when polling for the runner's progress
@@ -124,7 +125,7 @@ class Agreement:
             while runner.verdicts.read < number:  # noqa: ASYNC110
                 await asyncio.sleep(POLL_S)
         except (Exception, SystemExit) as error:  # from the cluster or the user's `save`
-            log.error("cannot send the state of the machines to another node: %r", error)
+            log.error("cannot send the state of the machines to another node: %s", summary(error))
             await asyncio.sleep(STUCK_S)
         finally:
             self.transfer = None

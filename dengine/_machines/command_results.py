@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from dengine._machines.base import Machine
 from dengine._machines.method import DECODER, ENCODER, Method, plain
 from dengine._model.interrupts import pass_interrupt
+from dengine._system.reasons import reason, summary
 from dengine.errors import Error, OutcomeUnknownError, Refused, RequestError, ResultError
 
 RETENTION_MS = 60_000  # how long a result is kept for retries, at most
@@ -70,17 +71,15 @@ class ResultCache:
             returned = value
             value, ok = for_caller(returned, True)
             if not ok:  # the entry must equal that of 0.4, which does not check for losses
-                refusal = value
+                detail = str(value)
                 value, ok = for_caller(returned, True, checked=False)
-                if ok:
-                    detail = str(refusal)
         kind = SUCCEEDED
         if not ok:
             kind = REFUSED if isinstance(value, Refused) else FAILED
         try:
             result = ENCODER.encode((kind, value if ok else message_of(value)))
         except Exception as error:  # e.g. an integer too large for MessagePack
-            result = ENCODER.encode((FAILED, message_of(unencodable_result(error))))
+            result = ENCODER.encode((FAILED, message_of(unencodable_result(str(error)))))
         _, replaced = self.entries.pop(number, (0, b""))
         self.size -= len(replaced)
         self.entries[number] = at_ms, result
@@ -109,7 +108,7 @@ class ResultCache:
         try:
             kind, value = DECODER.decode(result)
         except (TypeError, ValueError, RecursionError) as error:  # e.g. keys that are dataclasses
-            return unencodable_result(error), False
+            return unencodable_result(reason(error)), False
         computed, detail = self.details.get(number, (b"", ""))
         if computed == result:
             kind, value = kind or FAILED, detail
@@ -135,7 +134,8 @@ def for_caller(value: object, ok: bool, checked: bool = True) -> Outcome:
         return value.method.result(value.value, checked), True
     except Exception as error:  # encoding a user's object can raise anything
         pass_interrupt(error)
-        return unencodable_result(error), False
+        # Only the ResultCache asks for an unchecked result, and its text must not change.
+        return unencodable_result(reason(error) if checked else str(error)), False
 
 
 def run_query(machine: Machine, method: Method, args: Sequence[object]) -> Any:
@@ -149,19 +149,19 @@ def run_query(machine: Machine, method: Method, args: Sequence[object]) -> Any:
         raise
     except BaseException as error:
         pass_interrupt(error)
-        raise query_error(method, error) from error
+        raise query_error(method, error).with_traceback(error.__traceback__) from None
 
 
 def query_error(method: Method, error: BaseException) -> Exception:
-    summary = f"the query {method.name} failed with {describe(error)}"
+    message = f"the query {method.name} failed with {describe(error)}"
     if isinstance(error, Exception) and not isinstance(error, ENDS_COROUTINES):
         with suppress(TypeError, ValueError, AttributeError):  # not all can be subclassed
             reduced: Any = error.__reduce__()
             kind, arguments = reduced[:2]
             both: Exception = also_request_error(kind)(*arguments)
-            vars(both).update(vars(error), summary=summary)
+            vars(both).update(vars(error), summary=message)
             return both
-    return RequestError(summary)
+    return RequestError(message)
 
 
 @cache
@@ -169,20 +169,20 @@ def also_request_error(kind: type) -> type:
     return type(kind.__name__, (kind, RequestError), {})
 
 
-def outcome_unknown(reason: str) -> OutcomeUnknownError:
+def outcome_unknown(why: str) -> OutcomeUnknownError:
     """Return the error for a command that is in the log, but whose result this node lacks."""
     error = OutcomeUnknownError(
-        f"the command {reason}; it runs exactly once on every node, so "
+        f"the command {why}; it runs exactly once on every node, so "
         "query the machine for its effect instead of retrying"
     )
     error.outcome = "OUTCOME_UNKNOWN"
     return error
 
 
-def unencodable_result(error: Exception) -> ResultError:
+def unencodable_result(why: str) -> ResultError:
     # This message is stored in the ResultCache and must not change.
     return ResultError(
-        f"{DONE}, and what it returned is no plain data: {error}; "
+        f"{DONE}, and what it returned is no plain data: {why}; "
         "return numbers, text, bytes, lists and dicts"
     )
 
@@ -196,5 +196,10 @@ def message_of(error: BaseException) -> str:
 
 
 def describe(error: BaseException) -> str:
-    """Return the exception's class name and truncated message."""
+    """Return the exception's class name, and its truncated message if that has no data."""
+    return summary(error)[:MAX_ERROR_CHARS].encode(errors="replace").decode()
+
+
+def stored_description(error: BaseException) -> str:
+    """The same with any message, as the ResultCache has it."""
     return f"{type(error).__name__}: {message_of(error)[:MAX_ERROR_CHARS]}".removesuffix(": ")

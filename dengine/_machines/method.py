@@ -16,6 +16,7 @@ import msgspec
 from dengine._machines import serialization, shapes, sources
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._model.types import Decode
+from dengine._system.reasons import reason
 from dengine._values import losses, models, offsets
 from dengine._values.decoders import decodable, decode_model, decoder_of, with_defaults
 from dengine._values.differences import Part, are_same
@@ -203,7 +204,7 @@ class Method:
                 data = models.with_unset(data, unset)
         except (TypeError, OverflowError, ValueError, RecursionError) as error:
             pass_interrupt(error)
-            raise self.argument_error(str(error)) from None
+            raise self.argument_error(reason(error)) from None
         return data
 
     def round_trip(self, args: Sequence[object], to_send: bool = False) -> tuple[bytes, Any]:
@@ -264,7 +265,7 @@ class Method:
             for _, name in unknown_in((converted, [*args])) if self.fields else ():
                 raise ValueError(f"the annotated type has no field {name!s:.50}")
         except (TypeError, ValueError, RecursionError) as error:
-            raise self.argument_error(str(error)) from None
+            raise self.argument_error(reason(error)) from None
         return converted
 
     def result(self, value: object, checked: bool = True) -> Any:

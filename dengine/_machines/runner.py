@@ -36,6 +36,7 @@ from dengine._machines.command_results import (
     describe,
     for_caller,
     message_of,
+    stored_description,
     without_arguments,
 )
 from dengine._machines.method import ENCODER
@@ -53,6 +54,7 @@ from dengine._machines.verdicts import Raised, StateAfter, Verdicts, outcomes_re
 from dengine._machines.versions import ANNOUNCE
 from dengine._model.interrupts import pass_interrupt
 from dengine._system import fork
+from dengine._system.reasons import traceback_of
 from dengine.errors import Error, FormatError, Refused, RequestError
 
 if TYPE_CHECKING:
@@ -462,8 +464,9 @@ class Runner(MachineSet):
                 self.undo(command)
             else:
                 raise error
-        log.error("%s failed and was rolled back", label(command), exc_info=error)
-        return self.fail(command, False, f"failed with {describe(error)}")
+        log.error("%s failed and was rolled back\n%s", label(command), traceback_of(error))
+        how, stored = f"failed with {describe(error)}", f"failed with {stored_description(error)}"
+        return self.fail(command, False, how, stored=stored)
 
     def undo_refusal(self, command: bytes, error: Refused) -> None:
         started = time.monotonic()
@@ -479,24 +482,29 @@ class Runner(MachineSet):
                 label(command),
             )
 
-    def fail(self, command: bytes, refused: bool, how: str = "", detail: str = "") -> Error:
-        """Exclude the current command from replays, and return the error for its caller."""
+    def fail(
+        self, command: bytes, refused: bool, how: str = "", detail: str = "", stored: str = ""
+    ) -> Error:
+        """Exclude the current command from replays, and return the error for its caller.
+
+        `stored` replaces `how` in the ResultCache.
+        """
         self.failed[self.number] = None
-        # These messages, including `how`, are stored in the ResultCache and must not change.
+        # These messages are stored in the ResultCache and must not change.
         name = stored_label(command)
         error: Error
+        brief: Error
         if refused:
-            error = Refused(f"the command {name} was refused")
+            brief = error = Refused(f"the command {name} was refused")
         else:
-            error = RequestError(
-                f"the command {name} {how}: nothing was changed; its program has to be corrected"
-            )
+            effect = "nothing was changed; its program has to be corrected"
+            error = RequestError(detail := f"the command {name} {how}: {effect}")
+            brief = RequestError(f"the command {name} {stored or how}: {effect}")
         _, cache_result, _ = CommandContext().enter(command)
         if cache_result:
-            brief = error
             if not refused and settled_number(command) is not None:  # some nodes never run it
                 brief = RequestError(f"the command {name} failed: nothing was changed")
-            self.remember(brief, ok=False, detail=detail if brief is error else str(error))
+            self.remember(brief, ok=False, detail=detail)
             self.failed[self.number] = brief
         return type(error)(without_arguments(str(error)))
 
@@ -527,7 +535,7 @@ class Runner(MachineSet):
                     self.replay(current, command)
                 except Exception as cause:
                     pass_interrupt(cause)
-                    raise ReplayError(f"{label(command)} raised {describe(cause)}") from cause
+                    raise ReplayError(f"{label(command)} raised {describe(cause)}") from None
             elif error := self.failed[current]:
                 self.cache.add(current, context.at_ms, error, ok=False)
             if self.count(command):

@@ -37,6 +37,7 @@ import msgspec
 
 from dengine._digest import blake2b
 from dengine._model.interrupts import ignoring
+from dengine._system.reasons import reason
 from dengine._values.differences import are_equal
 from dengine._values.records import is_model, is_table
 
@@ -443,7 +444,7 @@ class Canonical(ByName):
             return sorted(map(canonical, value))
         kind = value if isinstance(value, type) else type(value)
         if not (is_plain(kind) or value is record or value is re.compile):
-            raise TypeError(f"{value!r:.60} is not plain data")
+            raise TypeError(f"{kind!r:.60} is not plain data")
         return None
 
 
@@ -612,7 +613,7 @@ def digest_of(attributes: dict[str, object], with_cycles: bool) -> bytes:
         except SAVE_ERRORS as error:
             if isinstance(error, (ValueError, RecursionError)) and not with_cycles:
                 return b""
-            raise TypeError(f"the attribute {name} cannot be saved: {error}") from None
+            raise TypeError(f"the attribute {name} cannot be saved: {reason(error)}") from None
     return blake2b(out.getvalue(), DIGEST)
 
 

@@ -14,7 +14,6 @@ import logging
 import os
 import sys
 import time
-import traceback
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial, wraps
@@ -39,6 +38,7 @@ from dengine._machines.versions import (
     runnable_commands,
 )
 from dengine._model.interrupts import pass_interrupt
+from dengine._system.reasons import traceback_of
 from dengine.errors import ConfigError, FormatError, Refused, RequestError
 
 QUICK_BYTES = 1 << 20  # a loaded state below this size is assumed to be quick to save
@@ -303,7 +303,7 @@ class MachineSet:
             return save()
         except (Exception, SystemExit) as error:  # raised by the application's `save`
             pass_interrupt(error)
-            self.report_save_error(traceback.format_exc())
+            self.report_save_error(traceback_of(error))
             return None
 
     def report_save_error(self, trace: str) -> None:
@@ -372,7 +372,7 @@ class MachineSet:
                 f"the machine {name} cannot load its saved state: "
                 f"{describe(error)}; the data is intact; run a program that can "
                 "load it"
-            ) from error
+            ) from None
         finally:
             serialization.reading.reset(token)
         require_fields(self.machines[name], found.lacking, f"the saved state of {name}")
@@ -393,9 +393,9 @@ class MachineSet:
         except Refused as error:
             if before and self.comparable(self.dump()) != self.comparable(before):
                 log.error(
-                    "a command changed the state before raising Refused (%s), although its "
+                    "%s changed the state before raising Refused, although its "
                     "class has REFUSALS_CHANGE_NOTHING; validate first, then modify",
-                    error,
+                    label(command),
                 )
             if cache_result:
                 self.remember(error, ok=False)
@@ -424,7 +424,7 @@ class MachineSet:
             raise FormatError(
                 f"this program cannot decode the arguments of {label(command)}: "
                 f"{describe(error)}; the data is intact; {KEEP_OLD_CODE}"
-            ) from error
+            ) from None
 
     def remember(self, value: object, ok: bool, detail: str = "") -> None:
         """Cache the current command's result for retries."""

@@ -140,7 +140,7 @@ def check_fence(fence: object) -> tuple[bytes, int]:
     match getattr(fence, "fence", fence):
         case name, int(token) if token > 0 and not isinstance(token, bool):
             return as_bytes(name), token
-    raise RequestError(f"fence must be a held lock or a (name, token) pair, not {fence!r:.60}")
+    raise RequestError("fence must be a held lock or a (name, token) pair with a positive token")
 
 
 def check_range(

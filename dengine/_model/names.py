@@ -12,6 +12,7 @@ DELETIONS_FILE = "deletions"  # lets etcd watches resume after a restart
 # Separates a lock's name from the lease id in a key. Names must not contain it, so the prefix of
 # lock "a" covers neither the keys of lock "a/b" nor ordinary keys.
 WAITERS = b"/lock@"
+ONCE = "/once"  # ends the name of the lock that `once` takes
 MSGPACK = "application/msgpack"
 # The environment variables with a client's credentials.
 TOKEN = "DENGINE_ACCESS_TOKEN"
@@ -24,7 +25,15 @@ KEY = "DENGINE_KEY"
 def masked(key: str) -> str:
     """Return a key without its last part, which may be a secret such as the ID of a session.
 
-    The arguments in the key of a memoized call follow a parenthesis, and may contain slashes.
+    The arguments in the key of a memoized call follow a parenthesis, and may contain slashes. The
+    keys of a lock add parts of their own to its name.
     """
-    shown = key[: key.partition("(")[0].rfind("/") + 1]
+    name = key.partition("(")[0].partition(WAITERS.decode())[0].removesuffix(ONCE)
+    shown = key[: name.rfind("/") + 1]
     return key if shown == key else f"{shown}…"
+
+
+def masked_lock(name: bytes) -> str:
+    """Return a lock's name as `masked` does. A name of one part is a constant, such as "leader"."""
+    text = name.decode("utf-8", "backslashreplace")
+    return masked(text) if "/" in text.removesuffix(ONCE) else text

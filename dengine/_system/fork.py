@@ -11,12 +11,12 @@ import os
 import signal
 import threading
 import time
-import traceback
 import warnings
 from collections.abc import Callable
 from contextlib import suppress
 
 from dengine._system.backend import PORTABLE
+from dengine._system.reasons import traceback_of
 from dengine._system.stdio import write
 from dengine._system.threads import start_thread
 
@@ -102,9 +102,9 @@ def run(work: Callable[[], bytes], target: int) -> None:
         isolate(target)
         data = work()
         head = len(data).to_bytes(SIZE, "little")
-    except BaseException:  # report it to the parent
+    except BaseException as error:  # report it to the parent
         head = FAILED
-        data = traceback.format_exc().encode(errors="replace")
+        data = traceback_of(error).encode(errors="replace")
     write(target, head)
     write(target, memoryview(data))  # so that a partial write copies nothing
 

@@ -8,7 +8,9 @@ from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from dengine._model.interrupts import ignoring, pass_interrupt
+from dengine._model.names import masked
 from dengine._model.types import Decode, Encode, RoundTrip
+from dengine._system.reasons import reason
 from dengine.errors import ArgumentError, DecodeError
 
 if TYPE_CHECKING:
@@ -38,20 +40,23 @@ class Codec(NamedTuple):
         except Exception as error:
             pass_interrupt(error)
             raise ArgumentError(
-                f"cannot encode the value for {key!r:.200}: {error}; nothing was changed"
-            ) from error
+                f"cannot encode the value for {masked(key)!r:.200}: {reason(error)}; "
+                "nothing was changed"
+            ) from None
 
     def decode(self, key: str, data: bytes) -> Any:
         """Return the value. Raise DecodeError if the stored bytes do not fit the type."""
         try:
             return self.loads(data)
         except Exception as error:
-            raise decode_error(key, error) from error
+            raise decode_error(key, error) from None
 
 
 def decode_error(key: str, error: Exception) -> DecodeError:
     pass_interrupt(error)
-    return DecodeError(f"cannot decode the value of {key!r:.200}: {error}")
+    made = DecodeError(f"cannot decode the value of {masked(key)!r:.200}: {reason(error)}")
+    made.key = key
+    return made
 
 
 def codec_of(
@@ -90,7 +95,7 @@ def codec_of(
                 data, read = round_trip_numbers(kind, copy, value)
         except Exception as error:
             pass_interrupt(error)
-            raise ValueError(f"{error}; {advice(name, kind, value, for_result)}") from error
+            raise ValueError(f"{reason(error)}; {advice(name, kind, value, for_result)}") from None
         if len(data) == 1 and (for_cache or name != "json") and data.isdigit():
             data = DIGIT_PREFIXES[name] + data
         return data, read

@@ -17,6 +17,7 @@ import msgspec
 
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._model.types import Decode
+from dengine._system.reasons import declared_names
 from dengine._values import records
 from dengine._values.records import (
     CLASSES,
@@ -63,6 +64,10 @@ def validator_of(kind: object) -> TypeAdapter[object]:
         tried |= models
         for model in models:
             model.model_rebuild(raise_errors=False)
+    for each in types_in(kind):
+        if isinstance(each, type):  # the path of an error names the member of a union too
+            fields = records.field_names(each) or getattr(each, "__annotations__", ())
+            declared_names.update(fields, [each.__name__])
     return adapter
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import pickle
+import re
 import typing
 from collections.abc import Iterator, Mapping
 from datetime import datetime
@@ -26,6 +27,7 @@ from dengine._values.records import (
 
 MISSING = object()  # what a part is read as if it is gone
 GENERATED = ("__eq__", "__create_fn__.<locals>.__eq__")  # by attrs, and by dataclasses
+WORDS = re.compile("[A-Za-z_]{1,30}")  # unlike an ID, a token or an address
 Members = Mapping[Any, object]  # of a container or record, by index, key or name
 Place = tuple[tuple[object, bool], ...]  # the `key` and `is_key` of each part that leads there
 
@@ -52,8 +54,20 @@ class Part:
 
     @property
     def path(self) -> str:
-        keys = (each.key for each in self.lineage[1:])
-        return "".join(f".{k:.50}" if type(k) is str else f"[{k!r:.50}]" for k in keys)
+        return "".join(map(step_to, self.lineage[1:]))
+
+
+def step_to(part: Part) -> str:
+    """Return a part's name or index. The key of a dict is data, unless it serves as a field."""
+    assert part.parent is not None
+    outer, key = part.parent, part.key
+    if isinstance(outer.written, Mapping) and not is_record(outer.read):
+        hints = hints_of(outer)
+        is_declared = any(hasattr(get_origin(each) or each, "__total__") for each in hints)
+        is_uniform = any(get_args(each)[1:] not in ((), (Any,), (object,)) for each in hints)
+        if not is_declared and (is_uniform or type(key) is not str or not WORDS.fullmatch(key)):
+            return "[...]"
+    return f".{key:.50}" if type(key) is str else f"[{key!r:.50}]"
 
 
 def are_equal(written: object, read: object) -> bool:

@@ -11,6 +11,7 @@ import msgspec
 
 from dengine._model.interrupts import ignoring
 from dengine._model.types import Decode, Encode
+from dengine._system.reasons import reason
 from dengine._values.decoders import (
     ValidateJson,
     decode_model,
@@ -19,6 +20,7 @@ from dengine._values.decoders import (
     validator_of,
 )
 from dengine._values.differences import are_equal, are_same
+from dengine._values.offsets import for_sending
 from dengine._values.records import (
     SCALARS,
     cached_by_type,
@@ -29,6 +31,7 @@ from dengine._values.records import (
     members,
     refresh_rows,
 )
+from dengine.errors import RequestError
 
 if TYPE_CHECKING:
     from pydantic import BaseModel
@@ -88,6 +91,17 @@ encode_whole = msgspec.msgpack.Encoder(enc_hook=encode_model).encode
 # For the log, which must keep its meaning if a default changes, and for sending a call to a node.
 encode_logged = keeping_unset(msgspec.msgpack, encode_whole, is_none_by_default)
 encode_sent = keeping_unset(msgspec.msgpack, encode_whole, is_constant)
+
+
+def encode_call(arguments: object) -> bytes:
+    """Encode the arguments of a call to a node as MessagePack. Raise RequestError."""
+    try:
+        return msgspec.msgpack.encode(for_sending(arguments), enc_hook=encode_argument)
+    except (TypeError, ValueError, OverflowError, RecursionError) as error:
+        raise RequestError(
+            f"the arguments cannot be encoded as JSON or MessagePack ({reason(error)}); "
+            "use plain data"
+        ) from None
 
 
 def encode_argument(value: object) -> msgspec.Raw:

@@ -29,6 +29,7 @@ from dengine._digest import blake2b
 from dengine._model.arguments import Duration, seconds
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.names import masked
+from dengine._system.reasons import reason
 from dengine._values.codecs import Codec
 from dengine.cache._index import SAMPLE, SPARE_SHARE, Index
 from dengine.cache._layout import (
@@ -160,7 +161,8 @@ class Entries:
             value = codec.loads(entry[HEADER_BYTES:])
         except Exception as error:  # usually the value's class has changed
             pass_interrupt(error)
-            log.warning("ignoring the cached value of %.200r: %s", masked(self.key(key)), error)
+            where = masked(self.key(key))
+            log.warning("ignoring the cached value of %.200r: %s", where, reason(error))
             return default
         deferred = self.deferred
         if deferred.recorded_at <= now < deferred.ample_until:

@@ -36,6 +36,7 @@ from uuid import UUID
 
 from dengine._digest import blake2b
 from dengine._model.interrupts import ignoring, pass_interrupt
+from dengine._system.reasons import reason
 from dengine.cache._entries import digest
 from dengine.errors import ArgumentError
 
@@ -77,7 +78,9 @@ class Keys:
         if "<lambda>" in getattr(function, "__qualname__", "<lambda>") or hasattr(
             function, "__self__"
         ):
-            raise ArgumentError(f"{function!r} has no name of its own; pass key= to memoize")
+            raise ArgumentError(
+                f"this {type(function).__name__} has no name of its own; pass key= to memoize"
+            )
         self.function = function
         self.name = name_of(function)
         self.store = store
@@ -123,7 +126,8 @@ class Keys:
         except (TypeError, ValueError, RecursionError) as error:
             pass_interrupt(error)
             raise ArgumentError(
-                f"cannot derive a cache key from the arguments: {error}; pass key= to memoize"
+                f"cannot derive a cache key from the arguments: {reason(error)}; "
+                "pass key= to memoize"
             ) from None
 
     def begin(self) -> bool:
@@ -422,7 +426,7 @@ class Describer:
             reduced: Any = reducer(value) if reducer else value.__reduce_ex__(protocol)
         except Exception as error:
             pass_interrupt(error)
-            raise TypeError(error) from None
+            raise TypeError(reason(error)) from None
         if isinstance(reduced, str):
             return [f"{getattr(value, '__module__', '')}.{reduced}"]
         build, arguments, *rest = reduced
@@ -591,7 +595,7 @@ def contents(cell: CellType) -> object:
 
 
 @lru_cache(FUNCTIONS)
-def warn_unshared(name: str, reason: str) -> None:
+def warn_unshared(name: str, why: str) -> None:
     log.warning(
-        "other processes cannot use the results of %s, as %s; pass key= to memoize", name, reason
+        "other processes cannot use the results of %s, as %s; pass key= to memoize", name, why
     )

@@ -31,6 +31,7 @@ from dengine._api.once import Turn, exclusively, is_async, is_held, not_async
 from dengine._model.arguments import Duration
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._model.names import masked
+from dengine._system.reasons import reason
 from dengine._values.codecs import Codec, codec_of
 from dengine.cache._base import BaseCache
 from dengine.cache._entries import LONG_KEY, deadline_after
@@ -255,10 +256,10 @@ class Results:
     def is_paused(self) -> bool:
         return monotonic() < self.resume_at
 
-    def warn(self, reason: object) -> None:
+    def warn(self, why: str) -> None:
         if not self.has_warned:
             self.has_warned = True
-            log.warning("a result of %s is not cached: %s", name_of(self.__wrapped__), reason)
+            log.warning("a result of %s is not cached: %s", name_of(self.__wrapped__), why)
 
     def note(self, key: str, error: Error) -> None:
         name = name_of(self.__wrapped__)
@@ -339,7 +340,7 @@ class Miss:
         except Exception as error:  # a serializer or validator can raise anything
             pass_interrupt(error)
             self.value = result
-            self.results.warn(error)
+            self.results.warn(reason(error))
             return
         key: str | None = self.key
         if self.results.keys is not None:

@@ -15,6 +15,7 @@ from click.core import ParameterSource
 from dengine import errors
 from dengine._model.arguments import CONSISTENCIES
 from dengine._model.json_fields import json_field
+from dengine._model.names import masked
 from dengine._system import stdio
 from dengine._system.threads import start_thread
 from dengine.cli.arguments import SECONDS, TextCommand, bytes_of, seconds_option
@@ -235,7 +236,8 @@ def _missing(client: Client | Store, key: str) -> NoReturn:
             if other in ("", key):
                 continue
             if client.get(bytes_of(other), consistency="eventual") is not None:
-                hint = f"; did you mean {other!r}? Keys are sensitive to case and whitespace"
+                difference = "whitespace" if other == key.strip() else "case"
+                hint = f"; another key differs from it in {difference}"
                 break
-    print_error(f"no such key: {key}{hint}")
+    print_error(f"no such key: {masked(key)!r}{hint}" if "/" in key else f"no such key{hint}")
     click.get_current_context().exit(1)

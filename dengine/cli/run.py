@@ -22,6 +22,7 @@ import click
 from dengine._api.leases.state import SAFE_FRACTION
 from dengine._api.locks import Lock
 from dengine._model.arguments import MAX_TTL_S, MIN_TTL_S
+from dengine._model.names import masked_lock
 from dengine._system.backend import PORTABLE, needs_linux
 from dengine.cli import watchdog
 from dengine.cli.arguments import Seconds, bytes_of, seconds_option
@@ -87,18 +88,19 @@ def run(name: str, ttl: float, endpoint: str, timeout: float, command: tuple[str
     # Exit through an exception, so that our place in the election queue is released.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     with Client(endpoint, timeout) as client:
+        shown = masked_lock(bytes_of(name))
         os.environ.update(click.get_current_context().meta.get(IGNORED, {}))  # for the command
         candidate = None
         while True:
             status = None
             candidate = client.lock(bytes_of(name), ttl=ttl)._campaign(candidate)
-            print_error(f"waiting for leadership of {name!r}")
+            print_error(f"waiting for leadership of {shown!r}")
             with suppress(LeaseLostError), candidate as lock:
-                print_error(f"acquired leadership of {name!r}, token {lock.token}")
+                print_error(f"acquired leadership of {shown!r}, token {lock.token}")
                 status = Supervisor(lock, ttl, command).run()
             if status is not None:
                 context.exit(status)
-            print_error(f"lost leadership of {name!r} and stopped {command[0]}")
+            print_error(f"lost leadership of {shown!r} and stopped {command[0]}")
 
 
 class Supervisor:

@@ -35,6 +35,7 @@ from dengine._api.transact._sync import Transaction
 from dengine._connect import Url
 from dengine._model.arguments import Duration
 from dengine._model.interrupts import ignoring_watch_timeout
+from dengine._system.reasons import reason, traceback_of
 from dengine.contrib._backend import Backend, segment, sortable
 from dengine.errors import ClosedError, CompactedError, Error, StorageError, UnavailableError
 
@@ -259,7 +260,9 @@ class DengineJobStore(Backend, BaseJobStore):
             self._replace(job.id, advance)
         except Exception as error:
             if key not in self._unrecorded:
-                self._logger.warning("cannot record the run of the job %r yet: %s", job.id, error)
+                self._logger.warning(
+                    "cannot record the run of the job %r yet: %s", job.id, reason(error)
+                )
             self._unrecorded[key] = when
         else:
             self._unrecorded.pop(key, None)
@@ -312,10 +315,14 @@ class DengineJobStore(Backend, BaseJobStore):
         key = self._due_key(id, data)
         try:
             job = self._restore(data)
-        except Exception:
+        except Exception as error:
             if key not in self._unreadable:
                 self._unreadable.add(key)
-                self._logger.exception("skipping the job %r, which cannot be loaded", id.decode())
+                self._logger.error(
+                    "skipping the job %r, which cannot be loaded\n%s",
+                    id.decode(),
+                    traceback_of(error),
+                )
             return None
         self._unreadable.discard(key)
         return job

@@ -45,6 +45,7 @@ from dengine._model.arguments import MAX_KEYS, as_bytes
 from dengine._model.interrupts import ignoring_watch_timeout
 from dengine._model.outcomes import Operations
 from dengine._system.fork_hooks import check_fork, register
+from dengine._system.reasons import traceback_of
 from dengine.contrib._backend import Backend, segment, sortable
 from dengine.errors import (
     CompactedError,
@@ -527,10 +528,14 @@ class DengineHuey(Huey):
         for key, data in self.storage.due_items(timestamp or self._get_timestamp()):
             try:
                 task = self.deserialize_task(data)
-            except Exception:
+            except Exception as error:
                 unreadable.append(key)
                 if key not in self._unreadable:
-                    log.exception("skipping the scheduled task %r, which cannot be loaded", key)
+                    log.error(
+                        "skipping the scheduled task %r, which cannot be loaded\n%s",
+                        key,
+                        traceback_of(error),
+                    )
             else:
                 task.dengine_move = Move([{"key": key, "exists": True}], [{"delete": {"key": key}}])
                 tasks.append(task)

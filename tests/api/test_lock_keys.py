@@ -80,7 +80,8 @@ def test_waiter_keeps_an_ordinary_key_that_resembles_a_lock_key(store, caplog):
     with pytest.raises(TimeoutError), store.lock("users", timeout=0.1):
         pass
     assert list(store) == [b"users/lock@mail.example.com"]
-    eventually("the key is logged", lambda: "users/lock@mail.example.com" in caplog.text, 10)
+    eventually("the key is logged", lambda: "the lock 'users' is blocked by" in caplog.text, 10)
+    assert "example.com" not in caplog.text
 
 
 def test_fence_guards_a_transaction_whose_comparisons_are_none(store):

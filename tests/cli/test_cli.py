@@ -40,7 +40,7 @@ def test_put_get_and_delete(peer):
     assert dengine("delete", "k", *at).exit_code == 0
     missing = dengine("get", "k", *at)
     assert (missing.exit_code, missing.stdout) == (1, "")
-    assert "no such key: k" in missing.stderr
+    assert "no such key" in missing.stderr
     assert dengine("delete", "k", *at).exit_code == 1
     assert dengine("put", "k", "v", "--if-match", "7", *at).exit_code == 1
     assert dengine("put", "k", "v", env={"DENGINE_ENDPOINT": peer.url}).exit_code == 0
@@ -123,8 +123,9 @@ def test_commands_ignore_case_and_similar_keys_are_suggested(peer):
         for key in ("Greeting", " greeting"):
             missing = dengine(command, key, "--endpoint", peer.url)
             assert (missing.exit_code, missing.stdout) == (1, "")
-            assert "did you mean 'greeting'" in missing.stderr
-    assert dengine("get", "other", "--endpoint", peer.url).stderr == "dengine: no such key: other\n"
+            assert missing.stderr.endswith("in case\n" if key == "Greeting" else "in whitespace\n")
+    missing = dengine("get", "\x1b[2J/other", "--endpoint", peer.url)
+    assert missing.stderr == "dengine: no such key: '\\x1b[2J/…'\n"
 
 
 @pytest.mark.long

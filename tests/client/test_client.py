@@ -68,7 +68,7 @@ def test_arguments_shared_with_store_and_engine(kind, peer, client_clock):
         with pytest.raises(TypeError, match="bytes or str, not int"):
             client.put("k", 2)
         first = client.put("k", "1", if_revision=0)
-        with pytest.raises(errors.ConflictError, match="'k' already exists, at revision 1"):
+        with pytest.raises(errors.ConflictError, match="'…' already exists, at revision 1"):
             client.put("k", "2", if_revision=0)
         with pytest.raises(errors.ConflictError, match="is at revision 1, not at 7"):
             client.delete("k", if_revision=7)

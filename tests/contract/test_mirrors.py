@@ -52,7 +52,7 @@ def test_typed_mirror_returns_copies_and_fails_only_for_a_bad_key(db):
         assert (mirror["a"], mirror.get("none")) == (Flag(["bob"]), None)
         assert sorted(mirror.keys()) == ["a", "bad", "last"]
         assert dict(mirror.items()) == {"a": Flag(["bob"]), "last": Flag([])}
-        with pytest.raises(errors.DecodeError, match="flags/bad"):
+        with pytest.raises(errors.DecodeError, match="flags/…"):
             mirror["bad"]
     assert (events[0].values, {**events[0].previous}) == (
         {"a": Flag(["bob"])},

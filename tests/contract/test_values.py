@@ -99,10 +99,10 @@ def test_values_that_do_not_fit(db):
     users = wrapped(db, db.typed("users/", User))
     users.put("ada", User("Ada"))
     db.put("users/bad", '{"name": "Bad", "tags": [7]}')
-    with pytest.raises(errors.DecodeError, match=r"'users/bad'.*`str`.*\$\.tags\[0\]"):
+    with pytest.raises(errors.DecodeError, match=r"'users/…'.*`str`.*\$\.tags\[0\]"):
         users.get("bad")
     for value in (object(), User(7), {"born": "never"}):
-        with pytest.raises(errors.ArgumentError, match=r"'users/ada'.*nothing was changed"):
+        with pytest.raises(errors.ArgumentError, match=r"'users/…'.*nothing was changed"):
             users.put("ada", value)
     with pytest.raises(TypeError, match="key must be a str, not bytes"):
         users.get(b"ada")
@@ -173,7 +173,7 @@ def test_typed_watch(db):
         db.put("flags/bad", "7")
         flags.delete("dark")
         assert next(watch) == (revision, {"dark": None}, [])
-        with pytest.raises(errors.DecodeError, match="flags/bad"):
+        with pytest.raises(errors.DecodeError, match="flags/…"):
             next(watch)
         assert next(watch)[1:] == ({}, ["dark"])
 

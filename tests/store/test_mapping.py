@@ -148,13 +148,13 @@ def test_compare_and_swap(store: Store) -> None:
     assert store.entry("k") == Entry(b"v", revision, revision + 1)
     revision = store.put("k", "w", if_revision=revision)
     refused: tuple[tuple[Any, int, str], ...] = (
-        (lambda: store.put("k", "x", if_revision=0), revision, "'k' already exists, at revision 3"),
-        (lambda: store.put("k", "x", if_revision=1), revision, "'k' is at revision 3, not at 1"),
-        (lambda: store.delete("k", if_revision=1), revision, "'k' is at revision 3, not at 1"),
+        (lambda: store.put("k", "x", if_revision=0), revision, "'…' already exists, at revision 3"),
+        (lambda: store.put("k", "x", if_revision=1), revision, "'…' is at revision 3, not at 1"),
+        (lambda: store.delete("k", if_revision=1), revision, "'…' is at revision 3, not at 1"),
         (
             lambda: store.put("none", "x", if_revision=7),
             0,
-            "'none' does not exist, but revision 7 was expected",
+            "'…' does not exist, but revision 7 was expected",
         ),
     )
     for call, at, why in refused:

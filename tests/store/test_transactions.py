@@ -280,22 +280,22 @@ BAD_CALLS: dict[str, Callable[[Any], object]] = {
     "100 years, not 0": lambda s: s.add("n", ttl=0),
     "not an integer": lambda s: (s.put("text", "x"), s.add("text")),
     "a range without bounds": lambda s: s.delete_range(""),
-    "not '3'": lambda s: s.delete_range("a", limit="3"),
-    "compare must be a list of dicts, not {'key': 'a'}": lambda s: s.txn({"key": "a"}),
-    "then must be a list of dicts, not {'put'": lambda s: s.txn(
+    "limit must be a": lambda s: s.delete_range("a", limit="3"),
+    "compare must be a list of dicts, not this dict": lambda s: s.txn({"key": "a"}),
+    "then must be a list of dicts, not this dict": lambda s: s.txn(
         then={"put": {"key": "a", "value": "b"}}
     ),
-    "then must be a list of dicts, not 'put'": lambda s: s.txn(then="put"),
+    "then must be a list of dicts, not this str": lambda s: s.txn(then="put"),
     "a key is required": lambda s: s.txn([{"key": None, "exists": False}]),
     "in then[0].then[1]: unknown operation 'set'": lambda s: s.txn(
         then=[{"txn": {"then": [{"get": {"key": "a"}}, {"set": {}}]}}]
     ),
     "in then[0]: ttl must be a number": lambda s: s.transact(lambda t: t.put("a", "x", ttl=-1)),
     "ttl and lease are mutually exclusive": lambda s: s.put("a", "b", ttl=1, lease=3),
-    "pair, not 'lock'": lambda s: s.put("a", "b", fence="lock"),
-    "pair, not 5": lambda s: s.delete("a", fence=5),
-    "'x'": lambda s: s.put("a", "b", fence=("lock", "x")),
-    "not ['a']": lambda s: write_batch(s, if_revisions=["a"]),
+    "(name, token) pair": lambda s: s.put("a", "b", fence="lock"),
+    "token) pair": lambda s: s.delete("a", fence=5),
+    "token": lambda s: s.put("a", "b", fence=("lock", "x")),
+    "not list": lambda s: write_batch(s, if_revisions=["a"]),
 }
 
 

@@ -38,8 +38,9 @@ def test_a_bad_value_harms_no_other_key(store):
     numbers = store.typed("n/", int)
     items = numbers.items()
     assert next(items) == ("a", 1)
-    with pytest.raises(errors.DecodeError, match="'n/b'"):
+    with pytest.raises(errors.DecodeError, match="'n/…'") as caught:
         next(items)
+    assert caught.value.key == "n/b"
     assert list(items) == [("c", 3)]
     with pytest.raises(errors.DecodeError):
         numbers.pop("b")

@@ -53,6 +53,7 @@ from dengine._api.leases.threads import BlockExit, Lease, LeaseBackend, block_of
 from dengine._model.arguments import Duration, Fence, as_bytes, check_fence
 from dengine._model.interrupts import ignoring_watch_timeout
 from dengine._model.names import WAITERS as WAITERS
+from dengine._model.names import masked_lock
 from dengine._model.outcomes import Operations, Outcome, fence_error
 from dengine._model.types import Bytes, Write, public
 from dengine._system.clock import monotonic
@@ -108,7 +109,7 @@ class Name:
         return self.waiters + b"%016x" % lease
 
     def __str__(self) -> str:
-        return repr(self.raw.decode("utf-8", "backslashreplace"))
+        return repr(masked_lock(self.raw))
 
     def timeout_error(self) -> TimeoutError:
         return TimeoutError(
@@ -343,12 +344,16 @@ class BaseLock(ABC, Generic[E]):
             while (position := await self._position_by(end)).ahead:
                 is_waiter = LEASE_ID.fullmatch(position.ahead, len(self._name.waiters))
                 if not is_waiter:
-                    log.warning("the key %r blocks the lock %s", position.ahead, self._name)
+                    log.warning(
+                        "the lock %s is blocked by a key that continues its name with %r",
+                        self._name,
+                        WAITERS.decode(),
+                    )
                 if is_waiter and position.orphan:
                     log.warning(
-                        "deleting %r, which blocks a lock and has no lease (it may be a "
+                        "deleting a key that blocks the lock %s and has no lease (it may be a "
                         "copied key)",
-                        position.ahead,
+                        self._name,
                     )
                     await resolve(self._backend.delete(position.ahead))
                 else:

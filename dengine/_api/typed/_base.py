@@ -162,12 +162,12 @@ class View(Sealed, Generic[T]):
             try:
                 found.update(() if is_lock(pair[0]) else [self._item(pair)])
             except DecodeError as error:
-                warn_once(str(error))
+                warn_once(error.key, str(error))
         return found
 
 
 @lru_cache(1000)
-def warn_once(error: str) -> None:
+def warn_once(_key: str, error: str) -> None:
     logging.getLogger("dengine.mirror").error("a value is left out: %s", error)
 
 

@@ -44,7 +44,7 @@ class TypedMirrorBase(Mapping[str, T]):
         try:
             value: T = self._view._loads(data)
         except Exception as error:
-            raise decode_error(self._view._prefix + key, error) from error
+            raise decode_error(self._view._prefix + key, error) from None
         return value
 
     def _stored(self, key: str) -> bytes | None:

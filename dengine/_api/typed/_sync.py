@@ -73,7 +73,7 @@ class Typed(TypedBase[T]):
         try:
             return default if data is None else self._loads(data)
         except Exception as error:
-            raise decode_error(key, error) from error
+            raise decode_error(key, error) from None
 
     def entry(self, key: str) -> TypedEntry[T] | None:
         """Return the key's value with the `mod_revision` that `if_revision` needs, or None."""

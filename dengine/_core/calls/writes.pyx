@@ -11,7 +11,6 @@ from dengine._core.store.command cimport (BATCH, DELETE, DELETE_IF, IS_REVISION,
                                           encode_put_if, revision_of, text)
 
 from collections.abc import Mapping
-from reprlib import repr as shortened
 from typing import NamedTuple
 
 from dengine._model.types import Entry
@@ -197,7 +196,7 @@ def lock_result(raw):
 def batch(command, if_revisions, fence):
     if not isinstance(if_revisions, Mapping):
         raise RequestError("if_revisions must be a dict of keys and revisions, not "
-                           f"{shortened(if_revisions)}")
+                           f"{type(if_revisions).__name__}")
 
     def result(raw):
         if not raw[0]:

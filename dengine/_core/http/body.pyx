@@ -141,8 +141,7 @@ cdef tuple syntax_error(bytes body, str message):
     before = body[:at]
     line = before.count(b"\n") + 1
     column = at - before.rfind(b"\n")
-    what = (f"The body is not valid JSON: {problem}, at line {line}, column {column}, before"
-            f" {body[at:at + 12].decode(errors='replace')!r}")
+    what = f"The body is not valid JSON: {problem}, at line {line}, column {column}"
     if b"'" in before or body[at:at + 1] == b"'":
         return what, ("Put strings in double quotation marks; on the Windows command line, escape"
                       ' each one as \\"')

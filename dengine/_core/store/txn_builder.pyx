@@ -3,7 +3,6 @@
 Arguments are validated as they are read, so a malformed command is never proposed.
 """
 from datetime import timedelta
-from reprlib import Repr
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.dict cimport PyDict_Next
@@ -29,7 +28,7 @@ from dengine._core.store.txn_codec cimport (ADD, CLEAR, COUNT, CREATED, EQUAL, G
                                             OperationHeader, Parts, TxnHeader, take_operation,
                                             take_parts)
 
-from dengine._model.names import WAITERS
+from dengine._model.names import WAITERS, masked
 from dengine._model.outcomes import failure
 from dengine.errors import InvariantError, RequestError, RevisionError, TooLargeError
 
@@ -42,8 +41,6 @@ cdef uint64_t MAX_TTL_MS = 100 * 366 * <uint64_t>86400000
 cdef dict TARGETS = {"value": VALUE, "version": VERSION, "created": CREATED, "revision": MODIFIED,
                      "lease": LEASED, "exists": EXISTENCE, "count": COUNT, "newest": NEWEST,
                      "oldest": OLDEST}
-cdef object BRIEF = Repr()
-BRIEF.maxstring = BRIEF.maxother = 200      # `short_repr` truncates the end itself
 cdef dict RELATIONS = {"=": EQUAL, "!=": NOT_EQUAL, ">": GREATER, "<": LESS}
 cdef str UNCHANGED = "; nothing was changed"
 cdef frozenset BOUNDS = frozenset(("prefix", "start", "end"))
@@ -385,7 +382,7 @@ cdef int read_comparison(TxnBuilder builder, object spec) except -1:
         elif name in BOUNDS:
             bounded = True
         else:
-            raise RequestError(f"unknown comparison field {short_repr(name)}; use key, or prefix, "
+            raise RequestError(f"unknown comparison field {quoted_name(name)}; use key, or prefix, "
                                f"start and end, with one of {', '.join(TARGETS)}")
     if field is None:
         raise RequestError("nothing to compare; add one of " + ", ".join(TARGETS))
@@ -425,7 +422,7 @@ cdef object parse_relation(str field, dict expected, uint8_t *relation):
         if (known := RELATIONS.get(name)) is not None:
             relation[0] = known
             return operand
-    raise RequestError(f"invalid {field} comparison {short_repr(expected)}; use one of =, !=, > "
+    raise RequestError(f"invalid {field} comparison; use one of =, !=, > "
                        f'and <, as in {{"{field}": {{">": 3}}}}')
 
 
@@ -456,14 +453,14 @@ cdef int read_named(TxnBuilder builder, str name, object argument, bint nested) 
         if (key := (<dict>argument).get("key")) is not None:
             return builder.operation(READ, 0, key_of(key), None, None, 0)
     if name not in FIELDS:
-        raise RequestError(f"unknown operation {short_repr(name)}; use one of {', '.join(FIELDS)}")
+        raise RequestError(f"unknown operation {quoted_name(name)}; use one of {', '.join(FIELDS)}")
     if not isinstance(argument, dict):
         raise RequestError(f"{name} must be a dict with {', '.join(FIELDS[name])}, not "
                            f"{short_repr(argument)}")
     d = <dict>argument
     for field in d:
         if field not in <frozenset>FIELDS[name]:
-            raise RequestError(f"{name} has no field {short_repr(field)}; use "
+            raise RequestError(f"{name} has no field {quoted_name(field)}; use "
                                f"{', '.join(FIELDS[name])}")
     if name == "put":
         return set_key(builder, d.get("key"), d.get("value"), d.get("ttl"), d.get("lease"))
@@ -629,9 +626,14 @@ cdef uint64_t milliseconds(object ttl) except? 0:
 
 
 cdef str short_repr(object x):
-    cdef str shortened
-    try:
-        shortened = BRIEF.repr(x[:60] if isinstance(x, (str, bytes)) else x)
-    except ValueError:          # Python refuses to format ints with thousands of digits
-        return "<too long to show>"
-    return shortened if len(shortened) <= 60 else f"{shortened[:60]}..."
+    """Show a number, and only the type of anything else, which may hold keys and values."""
+    if x is None or isinstance(x, float) or (isinstance(x, int) and x.bit_length() <= 128):
+        return repr(x)
+    return f"this {type(x).__name__}"
+
+
+cdef str quoted_name(object name):
+    """Quote an unknown name. A caller may have put a key in its place."""
+    if not isinstance(name, str):
+        return short_repr(name)
+    return repr((masked(name) if "/" in name else name)[:60])

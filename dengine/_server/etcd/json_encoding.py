@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import re
-import reprlib
 from collections.abc import Generator, Mapping
 from typing import Any
 
@@ -73,7 +72,7 @@ def decode_message(message: str, data: object, depth: int = 0) -> Any:
     if data is None:
         return CLASSES[message]()
     if not isinstance(data, dict):
-        raise EtcdError(INVALID, f"json: expected {message}, got {abbreviated(data)}")
+        raise EtcdError(INVALID, f"json: expected {message}, got {kind_of(data)}")
     if depth > DEPTH:
         raise EtcdError(INVALID, f"json: messages are nested more than {DEPTH} levels deep")
     names = NAMES[message]
@@ -86,9 +85,7 @@ def decode_message(message: str, data: object, depth: int = 0) -> Any:
             elif isinstance(value, list):
                 found[name] = [decode_value(kind[0], each, spelled, depth) for each in value]
             else:
-                raise EtcdError(
-                    INVALID, f"json: {spelled}: expected list, got {abbreviated(value)}"
-                )
+                raise EtcdError(INVALID, f"json: {spelled}: expected list, got {kind_of(value)}")
     return CLASSES[message](**found)
 
 
@@ -115,12 +112,12 @@ def decode_value(kind: str, value: object, name: str, depth: int) -> object:
             kind = "base64 (keys and values must be base64-encoded)"
     elif type(value) is (bool if kind == BOOL else str) and kind != BYTES:
         return value
-    raise EtcdError(INVALID, f"json: {name}: expected {kind}, got {abbreviated(value)}")
+    raise EtcdError(INVALID, f"json: {name}: expected {kind}, got {kind_of(value)}")
 
 
-def abbreviated(value: object) -> str:
-    text = repr(value[:40]) if isinstance(value, str) else reprlib.repr(value)
-    return text if len(text) <= 40 else f"{text[:40]}..."
+def kind_of(value: object) -> str:
+    """Name the JSON type of a value. The value itself may be secret."""
+    return {str: "string", list: "list", dict: "object", bool: "bool"}.get(type(value), "number")
 
 
 # -------------------------------------------------------------------------------------- responses

@@ -27,6 +27,7 @@ from dengine._server.http.handler import (
 )
 from dengine._server.http.leases import revision
 from dengine._server.http.ranges import consistency
+from dengine._system.reasons import reason
 from dengine._values.records import encode_model
 from dengine.errors import Error, Refused, RequestError, ResultError
 
@@ -103,7 +104,7 @@ class Machines:
             )
         except (TypeError, ValueError, ArithmeticError) as error:  # such as a huge integer
             return problem_response(
-                f"The call succeeded, but its result cannot be encoded as JSON: {error}.",
+                f"The call succeeded, but its result cannot be encoded as JSON: {reason(error)}.",
                 "no_json",
                 500,
             )

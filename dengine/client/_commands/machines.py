@@ -13,7 +13,6 @@ from dengine._model.names import MSGPACK
 from dengine._model.types import Consistency
 from dengine.client._commands.kv import Request, idempotency_header
 from dengine.client._connection import Response
-from dengine.errors import RequestError
 
 if TYPE_CHECKING:
     from dengine._machines.base import Machine
@@ -71,17 +70,9 @@ def call(
 
 
 def encode_msgpack(arguments: object) -> bytes:
-    import msgspec
+    from dengine._values.models import encode_call
 
-    from dengine._values.models import encode_argument
-    from dengine._values.offsets import for_sending
-
-    try:
-        return msgspec.msgpack.encode(for_sending(arguments), enc_hook=encode_argument)
-    except (TypeError, ValueError, OverflowError, RecursionError) as error:
-        raise RequestError(
-            f"the arguments cannot be encoded as JSON or MessagePack ({error}); use plain data"
-        ) from None
+    return encode_call(arguments)
 
 
 class RemoteMachine(MachineProxy):

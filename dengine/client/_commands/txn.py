@@ -9,7 +9,6 @@ import json
 import re
 from binascii import b2a_base64
 from collections.abc import Callable, Mapping
-from reprlib import repr as shortened
 from typing import Any, TypeVar
 
 from dengine import _later as later
@@ -49,7 +48,8 @@ def request(compare: Operations, then: Operations, otherwise: Operations) -> Req
     for name, operations in parts.items():
         if not isinstance(operations, (list, tuple)):
             raise RequestError(
-                f"{name} must be a list of dicts, not {shortened(operations)}; nothing was changed"
+                f"{name} must be a list of dicts, not this {type(operations).__name__}; "
+                "nothing was changed"
             )
     try:
         # Copies, as the caller may reuse its lists before the response.
@@ -203,7 +203,7 @@ def batch(
     otherwise: list[Mapping[str, object]] = []
     if if_revisions is not None and not isinstance(if_revisions, Mapping):
         raise RequestError(
-            f"if_revisions must be a dict of keys and revisions, not {shortened(if_revisions)}"
+            f"if_revisions must be a dict of keys and revisions, not {type(if_revisions).__name__}"
         )
     if fence is not None:
         name, token = check_fence(fence)
