@@ -12,6 +12,7 @@ from enum import Enum
 from reprlib import repr as shortened
 from typing import Any, NamedTuple
 
+from dengine._model.names import masked, masked_lock
 from dengine._model.types import public
 from dengine.errors import (
     AccessError,
@@ -551,14 +552,16 @@ def values_too_large() -> TooLargeError:
 
 def conflict(key: bytes, expected: int, revision: int) -> ConflictError:
     """Return the error for a write that expected `key` at one revision and found another."""
-    name = shortened(key.decode("utf-8", "backslashreplace"))
+    name = shortened(masked(key.decode("utf-8", "backslashreplace")))
     if expected == 0:
         what = f"the key {name} already exists, at revision {revision}"
     elif revision == 0:
         what = f"the key {name} does not exist, but revision {expected} was expected"
     else:
         what = f"the key {name} is at revision {revision}, not at {expected}"
-    return ConflictError(OUTCOMES["CONFLICTED"].message(what), revision)
+    error = ConflictError(OUTCOMES["CONFLICTED"].message(what), revision)
+    error.key = key
+    return error
 
 
 def fence_error(name: bytes, token: int, now: int | None = None) -> LeaseLostError:
@@ -568,7 +571,7 @@ def fence_error(name: bytes, token: int, now: int | None = None) -> LeaseLostErr
     """
     held = {None: "", 0: " (it is free)"}.get(now, f" (the current token is {now})")
     return LeaseLostError(
-        f"the lock {shortened(name.decode('utf-8', 'backslashreplace'))} is no "
+        f"the lock {shortened(masked_lock(name))} is no "
         f"longer held with fencing token {token}{held}: nothing was changed; "
         "stop the work that it protects and acquire it again"
     )
