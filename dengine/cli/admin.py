@@ -54,7 +54,6 @@ def health_options(
 
 def urls_of(health: str) -> list[str]:
     """Return the base URL of each address in a comma-separated list."""
-    refuse_password(health)
     urls = []
     for url in split_endpoints(health):
         url = url.rstrip("/")
@@ -78,15 +77,6 @@ def scheme_of(address: str) -> str:
     except errors.ConfigError:  # the request reports what is wrong with it
         host = ""
     return load_credentials().scheme_for(host)
-
-
-def refuse_password(url: str) -> None:
-    """Raise ConfigError if the URL contains credentials. The message omits them."""
-    if "@" in url:
-        raise errors.ConfigError(
-            f"…@{url.rpartition('@')[2]}: the URL must not contain a password, which would leak "
-            "into logs; pass the token with --token-file or $DENGINE_ACCESS_TOKEN"
-        )
 
 
 def send(url: str, timeout: float, method: str = "GET", body: object = None) -> HTTPResponse:

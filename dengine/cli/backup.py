@@ -33,7 +33,7 @@ from dengine._system.backend import fsync
 from dengine._system.directories import sync_directory
 from dengine._system.files import Files
 from dengine._system.paths import user_path
-from dengine.cli.admin import open_response, refuse_password
+from dengine.cli.admin import open_response
 from dengine.cli.arguments import DENIED, is_denied, seconds_option
 from dengine.cli.attach import attached, directory_option, load_if_closed
 from dengine.cli.clusters import in_one_cluster
@@ -106,8 +106,6 @@ def require_source(source: str) -> None:
         URL.fullmatch(source.partition(",")[0]) and not os.path.lexists(source)
     ):
         return
-    if not os.path.lexists(source) and re.match("[^/]*:[^/]*@", source):
-        refuse_password(source)
     if is_denied(source):
         raise errors.StorageError(f"{source}: {DENIED}")
     what = "is a file" if os.path.lexists(source) else "does not exist"
