@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dengine._node.resolver import addresses_of, reason
+from dengine._system.addresses import with_shown_addresses
 from dengine._system.backend import PORTABLE
 from dengine._system.hosts import is_loopback
 from dengine.config._load import environment_trusts_network, variable
@@ -79,8 +80,8 @@ def engine_port(config: Config, host: object, number: object) -> Port:
         raise ConfigError(f"health_port = {number!r}: invalid port; use an integer from 1 to 65535")
     if not isinstance(host, str) or not HOST.fullmatch(host):
         raise ConfigError(
-            f"health_host = {host!r}: invalid host; use a name or address without "
-            "port and brackets, such as 127.0.0.1 or 0.0.0.0"
+            f"health_host = {with_shown_addresses(repr(host))}: invalid host; use a name or "
+            "address without port and brackets, such as 127.0.0.1 or 0.0.0.0"
         )
     if config.cluster.peers and number == split_address(config.cluster.listen_address)[1]:
         raise ConfigError(
