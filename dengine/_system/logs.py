@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 from dengine._system.log_queue import LogQueue
 from dengine._system.rate_limiter import LogRateLimiter, with_count
+from dengine._system.reasons import traceback_of
 from dengine._system.stdio import write_or_undo
 from dengine.errors import ConfigError
 
@@ -185,8 +186,8 @@ class LineFormatter(logging.Formatter):
         at = time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(record.created))
         head = f"{at}.{int(record.msecs):03} {record.levelname:<7} "
         text = record.getMessage()
-        if record.exc_info:
-            text += "\n" + self.formatException(record.exc_info)
+        if record.exc_info and (error := record.exc_info[1]) is not None:
+            text += "\n" + traceback_of(error)
         term = getattr(_current, "term", None)
         term = self.term if term is None else term
         return f"{head}node={self.node} term={term} " + escaped(text)
