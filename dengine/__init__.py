@@ -10,10 +10,28 @@ Exports are imported on first use, so a program that only uses a client never lo
 
 from typing import TYPE_CHECKING
 
-from dengine import errors
+from dengine import _later, errors
 from dengine.version import VERSION
 
 if TYPE_CHECKING:
+    from dengine import (  # noqa: F401
+        _api,
+        _core,
+        _embedded,
+        _machines,
+        _model,
+        _node,
+        _security,
+        _server,
+        _shared,
+        _system,
+        _values,
+        cli,
+        client,
+        config,
+        engine,
+        store,
+    )
     from dengine._api._async import AsyncDatabase
     from dengine._api._sync import Database
     from dengine._api.interfaces import (
@@ -85,21 +103,14 @@ else:
         "_api.typed._sync": ("Typed", "TypedTransaction", "TypedWatch"),
     }
     _MODULE_OF = {name: module for module, names in _EXPORTS.items() for name in names}
-    # Submodules that are available as attributes after a plain `import dengine`.
-    _SUBMODULES = {"_core", "config", "engine", "store"}
 
     def __getattr__(name):
-        from dengine._later import load
-        from dengine._model import without_core
-
-        if name in _MODULE_OF:
-            missing = _MODULE_OF[name] in ("engine", "store") and not without_core.has_core()
-            module = without_core if missing else load(f"dengine.{_MODULE_OF[name]}")
-            found = getattr(module, "open_store" if name == "open" else name)
-        elif name in _SUBMODULES and without_core.has_core():
-            found = load(f"dengine.{name}")
-        else:
-            raise AttributeError(f"module 'dengine' has no attribute {name!r}")
+        if name not in _MODULE_OF:
+            return _later.submodule(__name__, name)
+        module = _later.load("dengine._model.without_core")
+        if _MODULE_OF[name] not in ("engine", "store") or module.has_core():
+            module = _later.load(f"dengine.{_MODULE_OF[name]}")
+        found = getattr(module, "open_store" if name == "open" else name)
         globals()[name] = found
         return found
 

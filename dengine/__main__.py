@@ -5,6 +5,7 @@ import gc
 import io
 import sys
 
+import dengine
 from dengine._system.stdio import buffer_output, occupy
 
 GC_THRESHOLD = 100_000  # more objects than importing all modules allocates, so startup skips GC
@@ -13,8 +14,7 @@ GC_THRESHOLD = 100_000  # more objects than importing all modules allocates, so 
 def main() -> None:
     gc.set_threshold(GC_THRESHOLD)
     atexit.register(gc.freeze)  # collecting the modules takes a tenth of a short command's time
-    from dengine.cli import root
-
+    root = dengine.cli.root
     occupy()  # before any long-lived file can take over a closed standard descriptor
     buffer_output()
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding != "utf-8":

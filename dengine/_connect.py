@@ -12,6 +12,7 @@ from collections.abc import Callable
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
+import dengine
 from dengine import _later as later
 from dengine._model.names import SOCKET_FILE
 from dengine._model.without_core import require_core
@@ -69,41 +70,32 @@ def connect(url: Url) -> Store | Client:
     """
     directory, endpoints, options = parse(url)
     if endpoints:
-        from dengine.client import Client
-
-        return Client(endpoints, **options)
+        return dengine.client.Client(endpoints, **options)
     require_core(f"a local store ({directory})")
     is_open = os.path.exists(os.path.join(os.fsdecode(directory), SOCKET_FILE))
-    with nullcontext() if is_open else later.launch.early_helper(directory):
-        from dengine.store import open_store  # lazy, so that a client never loads the engine
-
-        return open_store(directory, shared=True, **options)
+    with nullcontext() if is_open else dengine._shared.launch.early_helper(directory):
+        return dengine.store.open_store(directory, shared=True, **options)
 
 
 def connect_async(url: Url) -> Engine | AsyncClient:
     """Return a shared Engine or an AsyncClient, for `async with`. See `connect`."""
     directory, endpoints, options = parse(url)
     if endpoints:
-        from dengine.client._async import AsyncClient
-
-        return AsyncClient(endpoints, **options)
+        return dengine.client._async.AsyncClient(endpoints, **options)
     require_core(f"a local store ({directory})")
-    from dengine.config import single  # before its modules; see `parse`
-
-    # isort: split
-    from dengine._shared.attachment import attachment_for
-    from dengine.config._schema import STRATEGY
-    from dengine.engine import Engine
-    from dengine.engine._shared import DirectoryEngine
-
     strategy = options.get("strategy")
     overrides = {"cluster.count_downtime": options.get("count_downtime")}
     if directory.endswith(".toml") and not os.path.isdir(directory):
-        return Engine.open(directory, shared=True, strategy=strategy, overrides=overrides)
+        return dengine.engine.Engine.open(
+            directory, shared=True, strategy=strategy, overrides=overrides
+        )
     # The same settings as for `connect`. Engine.open has other defaults.
-    settings = single(directory, strategy=strategy or "DiskFirst", overrides=overrides)
-    attachment = attachment_for(settings, True, (STRATEGY,) if strategy else ())
-    return cast("Engine", DirectoryEngine(attachment))
+    settings = dengine.config.single(
+        directory, strategy=strategy or "DiskFirst", overrides=overrides
+    )
+    chosen = (dengine.config._schema.STRATEGY,) if strategy else ()
+    attachment = dengine._shared.attachment.attachment_for(settings, True, chosen)
+    return cast("Engine", dengine.engine._shared.DirectoryEngine(attachment))
 
 
 def parse(url: Url) -> Target:
@@ -126,24 +118,20 @@ def parse(url: Url) -> Target:
         path = re.sub(r"^//(localhost)?(?=/)", "", rest)
         if not path or path.startswith("//"):
             raise ConfigError(f"{shown_address(url)!r} names no local directory; {FORMS}")
-        return Target(later.urls.unquote(path), [], options_in(query, DIRECTORY_OPTIONS))
+        return Target(later.urllib.parse.unquote(path), [], options_in(query, DIRECTORY_OPTIONS))
     if scheme == "unix":
         return Target("", [f"unix:{rest}"], options_in(query, CLIENT_OPTIONS))
     if scheme not in ("http", "https"):  # the rest is not shown, as it may contain a password
         raise ConfigError(f"unknown URL scheme {scheme!r}; {FORMS}")
     if not rest.startswith("//") or not all(map(str.strip, rest[2:].split(","))):
         raise ConfigError(f"the URL lacks a host; {FORMS}")
-    # Lazy, as a local store needs no client. Importing a module before its package, which imports
-    # that module too, can deadlock with another thread's import.
-    from dengine.client import _urls
-
-    endpoints = _urls.split_endpoints(f"{scheme}://{rest[2:].lstrip()}")
+    endpoints = dengine.client._urls.split_endpoints(f"{scheme}://{rest[2:].lstrip()}")
     return Target("", endpoints, options_in(query, CLIENT_OPTIONS))
 
 
 def options_in(query: str, parsers: dict[str, Parser]) -> dict[str, object]:
     options = {}
-    for name, text in later.urls.parse_qsl(query, keep_blank_values=True):
+    for name, text in later.urllib.parse.parse_qsl(query, keep_blank_values=True):
         try:
             options[name] = parsers[name](text)
         except (KeyError, ValueError):

@@ -2,11 +2,11 @@
 
 import hashlib
 
+import dengine
+
 
 def blake2b(data: bytes, size: int) -> bytes:
     try:
         return hashlib.blake2b(data, digest_size=size, usedforsecurity=False).digest()
     except (AttributeError, TypeError, ValueError):  # it is missing, replaced or disabled
-        from dengine._core.base.digest import hashed  # lazy, as a client may lack the core
-
-        return hashed(bytes(data), size)
+        return dengine._core.base.digest.hashed(bytes(data), size)

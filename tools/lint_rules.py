@@ -87,7 +87,7 @@ def nodes_of(path: Path) -> list[ast.AST]:
     """Return the syntax tree nodes that the checks in this file need."""
     tree = ast.parse(path.read_text())
     gc.freeze()  # the trees stay until the end, and every collection would scan them
-    kinds = ast.stmt, ast.ExceptHandler, ast.Call
+    kinds = ast.stmt, ast.ExceptHandler, ast.Call, ast.Attribute
     return [node for node in ast.walk(tree) if isinstance(node, kinds)]
 
 
@@ -117,24 +117,35 @@ def full_names(module: str, names: list[str]) -> Iterator[str]:
         yield inner if inner.removeprefix("dengine.") in MODULES and "." in inner else module
 
 
-LATER = ROOT / "dengine/_later.py"
-LATER_MODULES = dict(re.findall(r'"(\w+)": "([\w.]+)",', LATER.read_text()))
 SOURCES = sorted(p for p in [*PYTHON, *CYTHON, *STUBS] if p.is_relative_to(ROOT / "dengine"))
 MODULES = {module_of(path) for path in SOURCES}
 
 
 def used_by(path: Path) -> set[str]:
     """Return the other dengine modules that a file imports."""
-    if path == LATER:
+    found = imported_by_python(path) if path.suffix == ".py" else imported_by_cython(path)
+    names = {name.removeprefix("dengine.") for name in found if name.startswith("dengine.")}
+    if path.name == "__init__.py":  # it names its own modules for type checkers
+        own = "" if path.parent == ROOT / "dengine" else f"{module_of(path)}."
+        names = {name for name in names if not name.startswith(own)}
+    return (names | used_late(path)) - {module_of(path), "_core"}
+
+
+def used_late(path: Path) -> set[str]:
+    """Return the modules that a file reaches as attributes of `dengine`."""
+    text = path.read_text()
+    if not re.search(r"^import dengine$", text, re.MULTILINE):
         return set()
-    found = {*(imported_by_python(path) if path.suffix == ".py" else imported_by_cython(path))}
-    found |= {LATER_MODULES[name] for name in re.findall(r"\blater\.(\w+)\.\w", path.read_text())}
-    names = {
-        name.removeprefix("dengine.") if name != "dengine" else "__init__"
-        for name in found
-        if name.split(".")[0] == "dengine"
-    }
-    return names - {module_of(path), "_core"}
+    if path.suffix == ".py":
+        attributes = [node for node in nodes_of(path) if isinstance(node, ast.Attribute)]
+        inner = {node.value for node in attributes}
+        text = "\n".join(ast.unparse(node) for node in attributes if node not in inner)
+    found = set()
+    for name in re.findall(r"(?<![\w.\"])(?<!from )dengine\.([\w.]+)", text):
+        while name and name not in MODULES:
+            name = name.rpartition(".")[0]
+        found.add(name or "__init__")
+    return found
 
 
 @pytest.mark.parametrize("path", SOURCES, ids=name_of)
@@ -154,6 +165,37 @@ def test_modules_import_each_other_without_cycles() -> None:
     for path in SOURCES:
         graph.setdefault(module_of(path), set()).update(used_by(path))
     graphlib.TopologicalSorter(graph).prepare()  # raises CycleError, listing the modules
+
+
+# These import the application's state machines. Its code may wait for threads, so it must not run
+# under the lock of `load`.
+MAY_IMPORT = {"_later", "_machines.worker", "_shared.machine_code"}
+NESTED_IMPORT = re.compile(
+    r"^(?:@.*\n)*(?:c?p?def|class) (?!extern).*\n(?:(?: .*)?\n)*? +(?:from \S+ )?import ",
+    re.MULTILINE,
+)
+
+
+@pytest.mark.parametrize("path", [each for each in SOURCES if each.suffix != ".pyi"], ids=name_of)
+def test_there_is_one_way_to_import_late(path: Path) -> None:
+    """See dengine/_later.py."""
+    text = path.read_text()
+    if path.suffix == ".py":
+        functions = ast.FunctionDef, ast.AsyncFunctionDef
+        assert not [
+            f"{name_of(path)}:{node.lineno}"
+            for function in nodes_of(path)
+            if isinstance(function, functions)
+            for node in ast.walk(function)
+            if isinstance(node, (ast.Import, ast.ImportFrom))
+        ]
+    else:
+        assert not NESTED_IMPORT.search(text)
+    assert module_of(path) in MAY_IMPORT or not re.search(r"\b(import_module|__import__)\b", text)
+    for name in used_late(path):
+        while (name := name.rpartition(".")[0]) and not name.startswith("_core"):
+            package = ROOT.joinpath("dengine", *name.split("."), "__init__.py")
+            assert "import_on_use(" in package.read_text(), f"{name} must call import_on_use"
 
 
 def test_every_package_has_a_layer() -> None:

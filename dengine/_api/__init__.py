@@ -8,3 +8,23 @@ interfaces.py   the public base classes of ranges, watches and batches
 
 The other modules each have one feature, such as leases/, locks/, transact/, typed/ and mirrors.py.
 """
+
+from typing import TYPE_CHECKING
+
+from dengine import _later as later
+
+if TYPE_CHECKING:
+    from dengine._api import (  # noqa: F401
+        deletions,
+        feeds,
+        leases,
+        locks,
+        many,
+        mirrors,
+        once,
+        takes,
+        transact,
+        typed,
+    )
+
+later.import_on_use(globals())

@@ -13,7 +13,7 @@ from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
-from dengine import _later as later
+import dengine
 from dengine._api.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch, MachineProxy
 from dengine._api.leases.tasks import AsyncLeaseBackend
 from dengine._model.arguments import (
@@ -210,7 +210,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         if fence is None:
             return self._commit(self._writes.add(key, n, ttl), timeout)
         add = {"add": {"key": check_key(key), "n": n, "ttl": seconds(ttl)}}
-        return self._commit(later.locks.fenced_count(self._writes, [add], fence), timeout)
+        return self._commit(dengine._api.locks.fenced_count(self._writes, [add], fence), timeout)
 
     async def touch(
         self,
@@ -254,7 +254,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
             conflicts += 1
             if conflicts < POP_CONFLICTS:
                 continue
-            pause = later.transact.backoff(monotonic() - began, conflicts - POP_CONFLICTS)
+            pause = dengine._api.transact.backoff(monotonic() - began, conflicts - POP_CONFLICTS)
             if may_take:
                 try:
                     value = await self._take(as_bytes(key))
@@ -292,11 +292,11 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         """
         # Copy each pair before the next is read, because a generator may reuse its buffer.
         pairs = chain(pairs_of(other), more.items())
-        with later.many.Progress("written") as progress:
+        with dengine._api.many.Progress("written") as progress:
             await self._write([(as_bytes(key), as_bytes(value)) for key, value in pairs], progress)
 
     async def _write(
-        self, changes: Sequence[tuple[bytes, bytes | None]], progress: later.many.Progress
+        self, changes: Sequence[tuple[bytes, bytes | None]], progress: dengine._api.many.Progress
     ) -> None:
         """Write the changes in batches. A value of None deletes the key."""
         done = 0
@@ -306,7 +306,9 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
             try:
                 async with self.batch() as batch:
                     is_split = done > 0 or len(changes) > most
-                    count = later.many.fill_batch(batch, changes[done : done + most], is_split)
+                    count = dengine._api.many.fill_batch(
+                        batch, changes[done : done + most], is_split
+                    )
                 done += count
                 progress.count += count
             except TooLargeError as error:
@@ -438,9 +440,11 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
             check_delete_limit(count)
             group = {"prefix": prefix, "start": start, "end": end, "limit": count}
             operations = [{"delete_range": group}] if count else []
-            return self._commit(later.locks.fenced_count(self._writes, operations, fence), timeout)
+            return self._commit(
+                dengine._api.locks.fenced_count(self._writes, operations, fence), timeout
+            )
 
-        return await self._run(later.deletions.delete_in_chunks(delete, limit))
+        return await self._run(dengine._api.deletions.delete_in_chunks(delete, limit))
 
     # ------------------------------------------------------------------------------- transactions
     def batch(
@@ -487,12 +491,12 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         if fence is None:
             return self._commit(self._writes.txn(compare, then, otherwise), timeout)
         return self._commit(
-            later.locks.fenced(self._writes.txn, compare, then, otherwise, fence), timeout
+            dengine._api.locks.fenced(self._writes.txn, compare, then, otherwise, fence), timeout
         )
 
     async def transact(
         self,
-        function: Callable[[later.transactions_async.AsyncTransaction], Awaitable[T]],
+        function: Callable[[dengine._api.transact._async.AsyncTransaction], Awaitable[T]],
         *,
         fence: Fence | None = None,
         timeout: float | None = None,
@@ -513,11 +517,11 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
             outcome = await self.txn(compare, then, fence=fence, timeout=each)
             return outcome.succeeded
 
-        def begin() -> Awaitable[tuple[later.transactions_async.AsyncReader, bool]]:
+        def begin() -> Awaitable[tuple[dengine._api.transact._async.AsyncReader, bool]]:
             return self._reader(each) if retries.conflicts else self._first_reader(each)
 
-        retries = later.transact.Retries(self, timeout)
-        return await later.transactions_async.run_async(function, begin, commit, retries)
+        retries = dengine._api.transact.Retries(self, timeout)
+        return await dengine._api.transact._async.run_async(function, begin, commit, retries)
 
     # ------------------------------------------------------------------------------------ watches
     def watch(
@@ -559,7 +563,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         *,
         on_change: Callable[[Event], object] | None = None,
         consistency: Consistency | None = None,
-    ) -> later.mirrors.AsyncMirror:
+    ) -> dengine._api.mirrors.AsyncMirror:
         """Return a live, read-only dict of the keys that begin with `prefix`.
 
             async with db.mirror("users/") as users:
@@ -575,19 +579,19 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
             consistency: With "eventual", it starts with the keys of any node, even without a
                 majority, and is `stale` until it has read them linearizably.
         """
-        source = later.feeds.Source(
+        source = dengine._api.feeds.Source(
             raw := as_bytes(prefix),
             lambda consistency: self._read_mirror(raw, consistency),
-            lambda: self.watch(prefix=raw, timeout=later.feeds.IDLE_CHECK_S),
+            lambda: self.watch(prefix=raw, timeout=dengine._api.feeds.IDLE_CHECK_S),
             lambda compare, seconds: self.txn(compare, timeout=seconds),
             self._generation,
         )
-        return later.mirrors.AsyncMirror(source, on_change, consistency)
+        return dengine._api.mirrors.AsyncMirror(source, on_change, consistency)
 
     # --------------------------------------------------------------------------- leases and locks
     def lease(
         self, ttl: Duration = 10, *, timeout: float | None = None
-    ) -> later.async_leases.AsyncLease:
+    ) -> dengine._api.leases.tasks.AsyncLease:
         """Return a self-renewing lease, as a context manager.
 
         Args:
@@ -595,11 +599,11 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
             timeout: How many seconds to wait for creating or revoking the lease, or for listing its
                 keys.
         """
-        return later.async_leases.AsyncLease(self, ttl, timeout)
+        return dengine._api.leases.tasks.AsyncLease(self, ttl, timeout)
 
     def lock(
         self, name: Bytes, ttl: Duration = 10, timeout: float | None = None, *, label: str = ""
-    ) -> later.async_locks.AsyncLock:
+    ) -> dengine._api.locks.tasks.AsyncLock:
         """Return a fair lock with a fencing token, as a context manager. See `AsyncLock`.
 
         Args:
@@ -609,11 +613,11 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
                 default it waits indefinitely.
             label: What `holder` reports. The default is the host name and the process id.
         """
-        return later.async_locks.AsyncLock(self, name, ttl, timeout, label)
+        return dengine._api.locks.tasks.AsyncLock(self, name, ttl, timeout, label)
 
     async def holder(
         self, name: Bytes, *, timeout: float | None = None
-    ) -> later.locks.Holder | None:
+    ) -> dengine._api.locks.Holder | None:
         """Return who holds the lock or leads the election `name`, or None if nobody does.
 
         That may change at any moment, so use it for display, and a `fence` for safety.
@@ -622,8 +626,8 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
             timeout: As in `get`.
         """
         reader, _ = await self._reader(timeout)
-        waiters = await reader.range((later.locks.Name(name).waiters, b"", b""), None)
-        return next(iter(later.locks.queue_of(waiters)), None)
+        waiters = await reader.range((dengine._api.locks.Name(name).waiters, b"", b""), None)
+        return next(iter(dengine._api.locks.queue_of(waiters)), None)
 
     async def lead(
         self, name: Bytes, main: Callable[..., Awaitable[T]], *, ttl: Duration = 10, label: str = ""
@@ -639,24 +643,24 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
                 by default.
             label: As in `lock`.
         """
-        return await later.async_locks.lead(lambda: self.lock(name, ttl, label=label), main)
+        return await dengine._api.locks.tasks.lead(lambda: self.lock(name, ttl, label=label), main)
 
     # ----------------------------------------------------------------- Python values and machines
     @overload
     def typed(
-        self, prefix: str, kind: type[T], *, codec: later.codecs.CodecName = "json"
-    ) -> later.typed_async.AsyncTyped[T]: ...
+        self, prefix: str, kind: type[T], *, codec: dengine._values.codecs.CodecName = "json"
+    ) -> dengine._api.typed._async.AsyncTyped[T]: ...
     @overload
     def typed(
-        self, prefix: str, kind: TypeForm[T], *, codec: later.codecs.CodecName = "json"
-    ) -> later.typed_async.AsyncTyped[T]: ...
+        self, prefix: str, kind: TypeForm[T], *, codec: dengine._values.codecs.CodecName = "json"
+    ) -> dengine._api.typed._async.AsyncTyped[T]: ...
     @overload
     def typed(
-        self, prefix: str = "", kind: Any = Any, *, codec: later.codecs.CodecName = "json"
-    ) -> later.typed_async.AsyncTyped[Any]: ...
+        self, prefix: str = "", kind: Any = Any, *, codec: dengine._values.codecs.CodecName = "json"
+    ) -> dengine._api.typed._async.AsyncTyped[Any]: ...
     def typed(
-        self, prefix: str = "", kind: Any = Any, *, codec: later.codecs.CodecName = "json"
-    ) -> later.typed_async.AsyncTyped[Any]:
+        self, prefix: str = "", kind: Any = Any, *, codec: dengine._values.codecs.CodecName = "json"
+    ) -> dengine._api.typed._async.AsyncTyped[Any]:
         """Return a view of the keys under `prefix`, with values of the type `kind`.
 
         See `AsyncTyped`.
@@ -666,7 +670,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
                 it, values are plain JSON values.
             codec: "json" (the default), "msgpack" or "pickle", or "npy" for numpy arrays.
         """
-        return later.typed_async.AsyncTyped(self, prefix, kind, codec)
+        return dengine._api.typed._async.AsyncTyped(self, prefix, kind, codec)
 
     @overload
     async def once(
@@ -675,7 +679,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         function: Callable[[], Awaitable[T]],
         kind: type[T],
         *,
-        codec: later.codecs.CodecName = "json",
+        codec: dengine._values.codecs.CodecName = "json",
         ttl: Duration = 10,
     ) -> T: ...
     @overload
@@ -685,7 +689,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         function: Callable[[], Awaitable[object]],
         kind: Any,
         *,
-        codec: later.codecs.CodecName = "json",
+        codec: dengine._values.codecs.CodecName = "json",
         ttl: Duration = 10,
     ) -> Any: ...
     async def once(
@@ -694,7 +698,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         function: Callable[[], Awaitable[object]],
         kind: Any,
         *,
-        codec: later.codecs.CodecName = "json",
+        codec: dengine._values.codecs.CodecName = "json",
         ttl: Duration = 10,
     ) -> Any:
         """Run `function()` in only one process, and return its result to every caller.
@@ -709,8 +713,8 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
             codec: As in `typed`.
             ttl: If the process dies, another takes over after this many seconds, 10 by default.
         """
-        return await later.once.once_async(
-            self, name, function, later.codecs.checked_codec(codec, kind), ttl
+        return await dengine._api.once.once_async(
+            self, name, function, dengine._values.codecs.checked_codec(codec, kind), ttl
         )
 
     @overload

@@ -9,7 +9,7 @@ from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
-from dengine import _later as later
+import dengine
 from dengine._api.interfaces import Batch, MachineProxy, RangeIterator, Watch
 from dengine._api.mapping import DictOperations
 from dengine._model.arguments import (
@@ -206,7 +206,7 @@ class Database(Sealed, DictOperations):
         if fence is None:
             return self._commit(self._writes.add(key, n, ttl), timeout)
         add = {"add": {"key": check_key(key), "n": n, "ttl": seconds(ttl)}}
-        return self._commit(later.locks.fenced_count(self._writes, [add], fence), timeout)
+        return self._commit(dengine._api.locks.fenced_count(self._writes, [add], fence), timeout)
 
     def touch(
         self,
@@ -250,7 +250,7 @@ class Database(Sealed, DictOperations):
             conflicts += 1
             if conflicts < POP_CONFLICTS:
                 continue
-            pause = later.transact.backoff(monotonic() - began, conflicts - POP_CONFLICTS)
+            pause = dengine._api.transact.backoff(monotonic() - began, conflicts - POP_CONFLICTS)
             if may_take:
                 try:
                     value = self._take(as_bytes(key))
@@ -288,11 +288,11 @@ class Database(Sealed, DictOperations):
         """
         # Copy each pair before the next is read, because a generator may reuse its buffer.
         pairs = chain(pairs_of(other), more.items())
-        with later.many.Progress("written") as progress:
+        with dengine._api.many.Progress("written") as progress:
             self._write([(as_bytes(key), as_bytes(value)) for key, value in pairs], progress)
 
     def _write(
-        self, changes: Sequence[tuple[bytes, bytes | None]], progress: later.many.Progress
+        self, changes: Sequence[tuple[bytes, bytes | None]], progress: dengine._api.many.Progress
     ) -> None:
         """Write the changes in batches. A value of None deletes the key."""
         done = 0
@@ -302,7 +302,9 @@ class Database(Sealed, DictOperations):
             try:
                 with self.batch() as batch:
                     is_split = done > 0 or len(changes) > most
-                    count = later.many.fill_batch(batch, changes[done : done + most], is_split)
+                    count = dengine._api.many.fill_batch(
+                        batch, changes[done : done + most], is_split
+                    )
                 done += count
                 progress.count += count
             except TooLargeError as error:
@@ -434,9 +436,11 @@ class Database(Sealed, DictOperations):
             check_delete_limit(count)
             group = {"prefix": prefix, "start": start, "end": end, "limit": count}
             operations = [{"delete_range": group}] if count else []
-            return self._commit(later.locks.fenced_count(self._writes, operations, fence), timeout)
+            return self._commit(
+                dengine._api.locks.fenced_count(self._writes, operations, fence), timeout
+            )
 
-        return self._run(later.deletions.delete_in_chunks(delete, limit))
+        return self._run(dengine._api.deletions.delete_in_chunks(delete, limit))
 
     # ------------------------------------------------------------------------------- transactions
     def batch(
@@ -483,12 +487,12 @@ class Database(Sealed, DictOperations):
         if fence is None:
             return self._commit(self._writes.txn(compare, then, otherwise), timeout)
         return self._commit(
-            later.locks.fenced(self._writes.txn, compare, then, otherwise, fence), timeout
+            dengine._api.locks.fenced(self._writes.txn, compare, then, otherwise, fence), timeout
         )
 
     def transact(
         self,
-        function: Callable[[later.transactions.Transaction], T],
+        function: Callable[[dengine._api.transact._sync.Transaction], T],
         *,
         fence: Fence | None = None,
         timeout: float | None = None,
@@ -509,11 +513,11 @@ class Database(Sealed, DictOperations):
             outcome = self.txn(compare, then, fence=fence, timeout=each)
             return outcome.succeeded
 
-        def begin() -> tuple[later.transactions.Reader, bool]:
+        def begin() -> tuple[dengine._api.transact._sync.Reader, bool]:
             return self._reader(each) if retries.conflicts else self._first_reader(each)
 
-        retries = later.transact.Retries(self, timeout)
-        return later.transactions.run(function, begin, commit, retries)
+        retries = dengine._api.transact.Retries(self, timeout)
+        return dengine._api.transact._sync.run(function, begin, commit, retries)
 
     # ------------------------------------------------------------------------------------ watches
     def watch(
@@ -555,7 +559,7 @@ class Database(Sealed, DictOperations):
         *,
         on_change: Callable[[Event], object] | None = None,
         consistency: Consistency | None = None,
-    ) -> later.mirrors.Mirror:
+    ) -> dengine._api.mirrors.Mirror:
         """Return a live, read-only dict of the keys that begin with `prefix`.
 
             with db.mirror("users/") as users:
@@ -571,17 +575,19 @@ class Database(Sealed, DictOperations):
             consistency: With "eventual", it starts with the keys of any node, even without a
                 majority, and is `stale` until it has read them linearizably.
         """
-        source = later.feeds.Source(
+        source = dengine._api.feeds.Source(
             raw := as_bytes(prefix),
             lambda consistency: self._read_mirror(raw, consistency),
-            lambda: self.watch(prefix=raw, timeout=later.feeds.IDLE_CHECK_S),
+            lambda: self.watch(prefix=raw, timeout=dengine._api.feeds.IDLE_CHECK_S),
             lambda compare, seconds: self.txn(compare, timeout=seconds),
             self._generation,
         )
-        return later.mirrors.Mirror(source, on_change, consistency)
+        return dengine._api.mirrors.Mirror(source, on_change, consistency)
 
     # --------------------------------------------------------------------------- leases and locks
-    def lease(self, ttl: Duration = 10, *, timeout: float | None = None) -> later.leases.Lease:
+    def lease(
+        self, ttl: Duration = 10, *, timeout: float | None = None
+    ) -> dengine._api.leases.threads.Lease:
         """Return a self-renewing lease, as a context manager.
 
         Args:
@@ -589,11 +595,11 @@ class Database(Sealed, DictOperations):
             timeout: How many seconds to wait for creating or revoking the lease, or for listing its
                 keys.
         """
-        return later.leases.Lease(self, ttl, timeout)
+        return dengine._api.leases.threads.Lease(self, ttl, timeout)
 
     def lock(
         self, name: Bytes, ttl: Duration = 10, timeout: float | None = None, *, label: str = ""
-    ) -> later.locks.Lock:
+    ) -> dengine._api.locks.Lock:
         """Return a fair lock with a fencing token, as a context manager. See `Lock`.
 
         Args:
@@ -603,9 +609,11 @@ class Database(Sealed, DictOperations):
                 default it waits indefinitely.
             label: What `holder` reports. The default is the host name and the process id.
         """
-        return later.locks.Lock(self, name, ttl, timeout, label)
+        return dengine._api.locks.Lock(self, name, ttl, timeout, label)
 
-    def holder(self, name: Bytes, *, timeout: float | None = None) -> later.locks.Holder | None:
+    def holder(
+        self, name: Bytes, *, timeout: float | None = None
+    ) -> dengine._api.locks.Holder | None:
         """Return who holds the lock or leads the election `name`, or None if nobody does.
 
         That may change at any moment, so use it for display, and a `fence` for safety.
@@ -614,8 +622,8 @@ class Database(Sealed, DictOperations):
             timeout: As in `get`.
         """
         reader, _ = self._reader(timeout)
-        waiters = reader.range((later.locks.Name(name).waiters, b"", b""), None)
-        return next(iter(later.locks.queue_of(waiters)), None)
+        waiters = reader.range((dengine._api.locks.Name(name).waiters, b"", b""), None)
+        return next(iter(dengine._api.locks.queue_of(waiters)), None)
 
     def lead(
         self, name: Bytes, main: Callable[..., T], *, ttl: Duration = 10, label: str = ""
@@ -631,24 +639,24 @@ class Database(Sealed, DictOperations):
                 by default.
             label: As in `lock`.
         """
-        return later.locks.lead(lambda: self.lock(name, ttl, label=label), main)
+        return dengine._api.locks.lead(lambda: self.lock(name, ttl, label=label), main)
 
     # ----------------------------------------------------------------- Python values and machines
     @overload
     def typed(
-        self, prefix: str, kind: type[T], *, codec: later.codecs.CodecName = "json"
-    ) -> later.typed.Typed[T]: ...
+        self, prefix: str, kind: type[T], *, codec: dengine._values.codecs.CodecName = "json"
+    ) -> dengine._api.typed._sync.Typed[T]: ...
     @overload
     def typed(
-        self, prefix: str, kind: TypeForm[T], *, codec: later.codecs.CodecName = "json"
-    ) -> later.typed.Typed[T]: ...
+        self, prefix: str, kind: TypeForm[T], *, codec: dengine._values.codecs.CodecName = "json"
+    ) -> dengine._api.typed._sync.Typed[T]: ...
     @overload
     def typed(
-        self, prefix: str = "", kind: Any = Any, *, codec: later.codecs.CodecName = "json"
-    ) -> later.typed.Typed[Any]: ...
+        self, prefix: str = "", kind: Any = Any, *, codec: dengine._values.codecs.CodecName = "json"
+    ) -> dengine._api.typed._sync.Typed[Any]: ...
     def typed(
-        self, prefix: str = "", kind: Any = Any, *, codec: later.codecs.CodecName = "json"
-    ) -> later.typed.Typed[Any]:
+        self, prefix: str = "", kind: Any = Any, *, codec: dengine._values.codecs.CodecName = "json"
+    ) -> dengine._api.typed._sync.Typed[Any]:
         """Return a view of the keys under `prefix`, with values of the type `kind`.
 
         See `Typed`.
@@ -658,7 +666,7 @@ class Database(Sealed, DictOperations):
                 it, values are plain JSON values.
             codec: "json" (the default), "msgpack" or "pickle", or "npy" for numpy arrays.
         """
-        return later.typed.Typed(self, prefix, kind, codec)
+        return dengine._api.typed._sync.Typed(self, prefix, kind, codec)
 
     @overload
     def once(
@@ -667,7 +675,7 @@ class Database(Sealed, DictOperations):
         function: Callable[[], T],
         kind: type[T],
         *,
-        codec: later.codecs.CodecName = "json",
+        codec: dengine._values.codecs.CodecName = "json",
         ttl: Duration = 10,
     ) -> T: ...
     @overload
@@ -677,7 +685,7 @@ class Database(Sealed, DictOperations):
         function: Callable[[], object],
         kind: Any,
         *,
-        codec: later.codecs.CodecName = "json",
+        codec: dengine._values.codecs.CodecName = "json",
         ttl: Duration = 10,
     ) -> Any: ...
     def once(
@@ -686,7 +694,7 @@ class Database(Sealed, DictOperations):
         function: Callable[[], object],
         kind: Any,
         *,
-        codec: later.codecs.CodecName = "json",
+        codec: dengine._values.codecs.CodecName = "json",
         ttl: Duration = 10,
     ) -> Any:
         """Run `function()` in only one process, and return its result to every caller.
@@ -701,7 +709,9 @@ class Database(Sealed, DictOperations):
             codec: As in `typed`.
             ttl: If the process dies, another takes over after this many seconds, 10 by default.
         """
-        return later.once.once(self, name, function, later.codecs.checked_codec(codec, kind), ttl)
+        return dengine._api.once.once(
+            self, name, function, dengine._values.codecs.checked_codec(codec, kind), ttl
+        )
 
     @overload
     def machine(self, name: str) -> MachineProxy: ...

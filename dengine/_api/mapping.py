@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from itertools import chain, filterfalse
 from typing import TYPE_CHECKING, Any
 
-from dengine import _later as later
+import dengine
 from dengine._model.arguments import MAX_KEYS
 from dengine._model.names import WAITERS
 from dengine._model.types import Bytes
@@ -25,7 +25,8 @@ POPITEM_TURN_S = 1.0  # the longest wait for another thread, whose request may b
 class DictOperations(LeaseBackend):
     """The base class of Database. A Store has compiled operators."""
 
-    _renewers: dict[None, later.leases.Renewer]  # at most one, since `setdefault` is atomic
+    # It has at most one, since `setdefault` is atomic.
+    _renewers: dict[None, dengine._api.leases.threads.Renewer]
 
     if TYPE_CHECKING:  # supplied by Database
 
@@ -34,13 +35,17 @@ class DictOperations(LeaseBackend):
         def delete_range(self, *, start: Bytes | None = None) -> int: ...
         def pop(self, key: Bytes, default: None) -> bytes | None: ...
         def _write(
-            self, changes: Sequence[tuple[bytes, bytes | None]], progress: later.many.Progress
+            self,
+            changes: Sequence[tuple[bytes, bytes | None]],
+            progress: dengine._api.many.Progress,
         ) -> None: ...
         def __len__(self) -> int: ...  # by its subclasses, or a mock of Database would be false
 
     @property
-    def _renewer(self) -> later.leases.Renewer:
-        return self._renewers.get(None) or self._renewers.setdefault(None, later.leases.Renewer())
+    def _renewer(self) -> dengine._api.leases.threads.Renewer:
+        return self._renewers.get(None) or self._renewers.setdefault(
+            None, dengine._api.leases.threads.Renewer()
+        )
 
     def _join_renewer(self) -> None:
         if self._renewers:
@@ -70,7 +75,7 @@ class DictOperations(LeaseBackend):
     def popitem(self) -> tuple[bytes, bytes]:
         """Delete the first key and return it with its value. Raise KeyError if there is none."""
         # All callers want the same key, so the threads of a process take turns.
-        turn = later.transact.key_lock((id(self), "popitem"), threading.Lock)
+        turn = dengine._api.transact.key_lock((id(self), "popitem"), threading.Lock)
         has_turn = turn.acquire(timeout=POPITEM_TURN_S)
         try:
             return self._pop_first_key()
@@ -85,7 +90,7 @@ class DictOperations(LeaseBackend):
             if (value := self._pop_any_key(key)) is not None:
                 return key, value
             conflicts += 1
-            time.sleep(later.transact.backoff(time.monotonic() - began, conflicts))
+            time.sleep(dengine._api.transact.backoff(time.monotonic() - began, conflicts))
             began = time.monotonic()
         locks = " except for the keys of locks" if len(self) else ""
         raise KeyError(f"the store is empty{locks}")
@@ -96,7 +101,7 @@ class DictOperations(LeaseBackend):
 
     def clear(self) -> None:
         """Delete all keys except those of locks, in batches that need little memory."""
-        with later.many.Progress("deleted") as progress:
+        with dengine._api.many.Progress("deleted") as progress:
             for keys in self._pages(MAX_KEYS):
                 try:
                     self._write([(key, None) for key in keys if not self._is_lock(key)], progress)
@@ -110,9 +115,9 @@ class DictOperations(LeaseBackend):
             *self._iterate("keys", (b"", start, b"", size, False), "linearizable", None)
         ]:
             yield keys
-            if not (start := later.transact.after(keys[-1])):
+            if not (start := dengine._api.transact.after(keys[-1])):
                 return
 
     def _is_lock(self, key: bytes) -> bool:
         found = self._item(key, "linearizable", None) if WAITERS in key else None
-        return found is not None and later.locks.is_lock_key(key, found.lease)
+        return found is not None and dengine._api.locks.is_lock_key(key, found.lease)

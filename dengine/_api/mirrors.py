@@ -6,7 +6,6 @@ the difference as one event. feeds.py makes the requests.
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 import threading
@@ -17,6 +16,7 @@ from contextlib import suppress
 from inspect import isawaitable, iscoroutine, iscoroutinefunction
 from typing import TYPE_CHECKING, Self, TypeVar, overload
 
+from dengine import _later as later
 from dengine import errors
 from dengine._api.blocking import resolve, run_blocking
 from dengine._api.feeds import IDLE_CHECK_S, Feed, Source, State
@@ -41,7 +41,7 @@ NOT_AWAITED = (
 )
 CLOSED = "the mirror is closed"
 T = TypeVar("T")
-log = logging.getLogger("dengine.mirror")
+log = later.Logger("dengine.mirror")
 
 
 class Keys(TextSet[bytes], KeysView[bytes]):
@@ -383,27 +383,21 @@ class AsyncMirror(BaseMirror):
         on_change: Callable[[Event], object] | None,
         consistency: Consistency | None,
     ) -> None:
-        from asyncio import sleep
-
-        super().__init__(Feed(source, sleep), on_change, consistency)
+        super().__init__(Feed(source, later.asyncio.sleep), on_change, consistency)
         self._waiting: set[tuple[asyncio.AbstractEventLoop, asyncio.Event]] = set()
         self._task: asyncio.Task[None] | None = None
 
     async def wait(self, revision: int, timeout: float | None = None) -> None:  # noqa: ASYNC109
         """Wait until the mirror reflects `revision`. Raise TimeoutError after `timeout` seconds."""
-        from asyncio import current_task
-
-        await self._wait(revision, timeout, self._task is current_task())
+        await self._wait(revision, timeout, self._task is later.asyncio.current_task())
 
     async def _wait_for_change(self, revision: int, seconds: float) -> bool:
-        import asyncio
-
-        changed = asyncio.Event()
-        waiter = asyncio.get_running_loop(), changed
+        changed = later.asyncio.Event()
+        waiter = later.asyncio.get_running_loop(), changed
         self._waiting.add(waiter)  # before the check, as the mirror may run in another thread
         try:
             if self.revision == revision and self._error is None:
-                async with asyncio.timeout(seconds):
+                async with later.asyncio.timeout(seconds):
                     await changed.wait()
         except TimeoutError:
             return False
@@ -420,10 +414,8 @@ class AsyncMirror(BaseMirror):
         return self._task is not None
 
     async def __aenter__(self) -> Self:
-        from asyncio import create_task
-
         await self._begin()
-        self._task = create_task(follow(lambda: self, self._feed))
+        self._task = later.asyncio.create_task(follow(lambda: self, self._feed))
         self._task.add_done_callback(release_cancellation)
         return self
 
@@ -433,14 +425,12 @@ class AsyncMirror(BaseMirror):
     async def aclose(self) -> None:
         """Stop updating the mirror. Later reads raise ClosedError."""
         self._end(errors.ClosedError(CLOSED))
-        from asyncio import current_task, get_running_loop, wait
-
         task = self._task
-        if task is None or task is current_task():
+        if task is None or task is later.asyncio.current_task():
             return
-        if task.get_loop() is get_running_loop():
+        if task.get_loop() is later.asyncio.get_running_loop():
             task.cancel()
-            await wait([task])
+            await later.asyncio.wait([task])
             await self._feed.end_watch()  # in case the task was cancelled before it started
         else:
             with suppress(RuntimeError):  # that loop is closed
@@ -449,13 +439,11 @@ class AsyncMirror(BaseMirror):
     async def _finish_callback(self, result: object) -> None:
         if not isawaitable(result):
             return
-        from asyncio import CancelledError
-
         try:
             await result
         except (Exception, SystemExit) as error:
             log_failed_callback(error)
-        except CancelledError as error:
+        except later.asyncio.CancelledError as error:
             if self._task is not None and self._task.cancelling():
                 raise
             log_failed_callback(error)  # something that on_change awaited was cancelled
@@ -466,10 +454,8 @@ def release_cancellation(task: asyncio.Task[None]) -> None:
 
     Until then the task keeps that error, whose traceback has frames that refer to the task.
     """
-    from asyncio import CancelledError
-
     if task.cancelled():
-        with suppress(CancelledError):
+        with suppress(later.asyncio.CancelledError):
             task.result()
 
 

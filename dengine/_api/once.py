@@ -13,6 +13,7 @@ from contextvars import ContextVar
 from inspect import iscoroutine
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from dengine import _later as later
 from dengine._api.blocking import resolve, run_blocking
 from dengine._api.latest import latest
 from dengine._model.arguments import Duration
@@ -133,17 +134,15 @@ async def exclusively(
     ttl: Duration,
 ) -> T:
     """Await `run(lock)` in another task, as losing an async lock cancels the one that holds it."""
-    import asyncio  # imported here so that a blocking client never loads it
-
     with ExitStack() as stack:
         hold = Hold(store, name)
         hold.begin()
         stack.callback(hold.end)
         with suppress(LeaseLostError):
             async with store.lock(name, ttl) as lock:
-                task = asyncio.create_task(run(lock))
+                task = later.asyncio.create_task(run(lock))
                 stack.callback(task.cancel)
-                await asyncio.wait([task])
+                await later.asyncio.wait([task])
         try:
             return await task
         finally:

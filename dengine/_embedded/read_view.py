@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from itertools import starmap
 from typing import TYPE_CHECKING
 
+from dengine import _later as later
 from dengine._api.blocking import resolve
 from dengine._api.transact import Bounds, KeyValue, Read
 from dengine._core.store.scan import Part
@@ -38,12 +39,10 @@ class AsyncPinReader:
         return await resolve(self.pin.entry(key))
 
     async def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]:
-        import asyncio  # a Store does not load it
-
         scan = self.pin.scan(*bounds, limit=limit, part=Part.ENTRIES)
         found: list[Read] = []
         while not scan.ended:
             if found:
-                await asyncio.sleep(0)  # other tasks run between pages
+                await later.asyncio.sleep(0)  # other tasks run between pages
             found += await resolve(scan.take(PAGE_ITEMS, PAGE_BYTES))
         return starmap(KeyValue, found)

@@ -16,3 +16,12 @@ sync_runner     machines in a `Store`
 async_runner    machines in an `Engine` or a server
 worker          the thread that runs a server's machines
 """
+
+from typing import TYPE_CHECKING
+
+from dengine import _later as later
+
+if TYPE_CHECKING:
+    from dengine._machines import async_runner, method, state, sync_runner, worker  # noqa: F401
+
+later.import_on_use(globals())

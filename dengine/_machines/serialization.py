@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import dataclasses
 import io
-import logging
 import pickle
 import re
 import sys
@@ -35,6 +34,7 @@ from uuid import UUID
 
 import msgspec
 
+from dengine import _later as later
 from dengine._digest import blake2b
 from dengine._model.interrupts import ignoring
 from dengine._system.reasons import reason
@@ -50,7 +50,7 @@ MakeDefault = Callable[[Values], object]  # makes a field's default from the oth
 # By class, whether each field is at its default in all records. "" stands for the machine itself.
 Defaults = dict[str, dict[str, bool]]
 
-log = logging.getLogger("dengine.machines")
+log = later.Logger("dengine.machines")
 reading: ContextVar[Reading | None] = ContextVar("reading", default=None)
 
 PROTOCOL = 5

@@ -10,7 +10,6 @@ change stored state. Each saved state remembers its context, so that an undo rep
 from __future__ import annotations
 
 import decimal
-import logging
 import os
 import sys
 import time
@@ -21,6 +20,7 @@ from operator import attrgetter
 from reprlib import repr as shortened
 from typing import Any, NamedTuple, TypeVar, cast
 
+from dengine import _later as later
 from dengine._core.calls.machine_loop import CommandContext
 from dengine._digest import blake2b
 from dengine._machines import serialization
@@ -57,7 +57,7 @@ KEEP_OLD_CODE = (
     "code under @NAME.was(VERSION)"
 )
 
-log = logging.getLogger("dengine.machines")
+log = later.Logger("dengine.machines")
 
 Handler = Callable[..., object]  # runs a command
 DecodeArguments = Callable[[bytes], Sequence[object]]

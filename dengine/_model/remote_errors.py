@@ -23,15 +23,15 @@ def pack_error(error: BaseException) -> bytes:
         args = (f"{error}{more}",)
     attributes = {name: each for name, each in vars(error).items() if type(each) in PLAIN}
     with suppress(UnicodeError, OverflowError):
-        return later.msgpack.encode((classes, args, attributes))
-    return later.msgpack.encode(
+        return later.msgspec.msgpack.encode((classes, args, attributes))
+    return later.msgspec.msgpack.encode(
         (classes, [str(error).encode(errors="backslashreplace").decode()], {})
     )
 
 
 def unpack_error(data: bytes) -> Error:
     """Return the exception, as the closest class that is loaded here. It is always an Error."""
-    classes, args, attributes = later.msgpack.decode(data)
+    classes, args, attributes = later.msgspec.msgpack.decode(data)
     found = (getattr(sys.modules.get(module), name, None) for module, name in classes)
     kind: Any = next(each for each in found if isinstance(each, type))
     if not issubclass(kind, Error):  # raised by a state machine's query

@@ -7,14 +7,13 @@ The names can be imported, so a program that also runs on Linux can use them in 
 import sys
 from typing import NoReturn
 
+from dengine import _later as later
 from dengine._model.types import public
 from dengine.errors import ConfigError
 
 
 def has_core() -> bool:
-    from importlib.util import find_spec
-
-    found = find_spec("dengine._core")
+    found = later.load("importlib.util").find_spec("dengine._core")
     return found is not None and found.origin is not None  # not a directory left by an uninstall
 
 

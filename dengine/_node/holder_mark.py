@@ -17,6 +17,7 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING
 
+import dengine
 from dengine._model.interrupts import ignoring
 from dengine._model.names import HOLDER_FILE
 from dengine._system.backend import PORTABLE
@@ -51,8 +52,6 @@ class HolderMark:
             files.remove(HOLDER_FILE)
         if not needs_mark(files):
             return
-        from dengine._core.disk.mark import Mark  # rarely needed
-
         try:
             os.close(files.open(HOLDER_FILE, os.O_WRONLY | os.O_CREAT | os.O_EXCL))
         except FileExistsError:
@@ -62,7 +61,9 @@ class HolderMark:
                 return
             raise
         first = int.from_bytes(os.urandom(7))
-        self.mark = mark = Mark(files, HOLDER_FILE, first, WATCH_S / 2, taken_over(files))
+        self.mark = mark = dengine._core.disk.mark.Mark(
+            files, HOLDER_FILE, first, WATCH_S / 2, taken_over(files)
+        )
         mark.renew()
         if is_abandoned:  # another opener that has watched it too may remove the new one
             time.sleep(RENEW_S)
@@ -101,9 +102,7 @@ class HolderMark:
 def needs_mark(files: Files) -> bool:
     if PORTABLE:
         return False
-    from dengine._core.base.linux import has_private_locks  # other systems do not build it
-
-    return has_private_locks(files.fd)
+    return dengine._core.base.linux.has_private_locks(files.fd)
 
 
 def watch_mark(files: Files) -> bool:

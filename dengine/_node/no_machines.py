@@ -10,6 +10,7 @@ import sys
 from functools import partial
 from typing import TYPE_CHECKING
 
+import dengine
 from dengine._core.calls.machines import attach_runner, get_machine_log, stop
 from dengine.errors import without_machines
 
@@ -34,9 +35,7 @@ def needs_machines(machine_log: MachineLog) -> bool:
     """Return whether the saved state or a new command belongs to a machine that is in use."""
     if not machine_log.count:
         return False
-    from dengine._core.calls.machine_loop import is_internal  # lazy: rarely needed
-    from dengine._machines.state import SavedState
-
-    return bool(SavedState.decode(machine_log.state).machines_in_use()) or not all(
-        map(is_internal, machine_log.take(sys.maxsize))
+    saved = dengine._machines.state.SavedState.decode(machine_log.state)
+    return bool(saved.machines_in_use()) or not all(
+        map(dengine._core.calls.machine_loop.is_internal, machine_log.take(sys.maxsize))
     )

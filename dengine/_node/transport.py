@@ -16,11 +16,10 @@ import errno
 import logging
 import socket
 import ssl
+import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypedDict, TypeVar
-
-import uvloop
 
 from dengine._core.calls.pacing import Queue
 from dengine._node.resolver import connect
@@ -119,7 +118,8 @@ class Listener:
         port.setblocking(False)
         if port.family != socket.AF_UNIX:  # its connections inherit this
             port.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if self._identity is None and isinstance(self._loop, uvloop.Loop):
+        is_uvloop = isinstance(self._loop, getattr(sys.modules.get("uvloop"), "Loop", ()))
+        if self._identity is None and is_uvloop:
             self._server = await self._loop.create_server(
                 self._on_first, sock=port, backlog=backlog
             )

@@ -15,6 +15,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
+from dengine import _later as later
 from dengine._system.pem import pem_path, read_pem
 from dengine._system.rate_limiter import LogRateLimiter
 from dengine._system.text import MAX_BYTES
@@ -305,10 +306,8 @@ def error_text(error: Exception) -> str:
 
 
 def certificates_in(file: str, name: str) -> list[Certificate]:
-    from cryptography.x509 import load_pem_x509_certificates
-
     try:
-        return load_pem_x509_certificates(read_pem(file, ADVICE))
+        return later.cryptography.x509.load_pem_x509_certificates(read_pem(file, ADVICE))
     except ValueError as error:
         raise ConfigError(
             f"tls.{name} = {file}: {error}; expected a PEM file, which `dengine "
@@ -318,13 +317,11 @@ def certificates_in(file: str, name: str) -> list[Certificate]:
 
 def check_purposes(own: Certificate, setting: str, *, connects: bool) -> None:
     """Raise ConfigError unless the certificate allows server use, and client use if `connects`."""
-    from cryptography.x509 import ExtendedKeyUsage
-    from cryptography.x509.oid import ExtendedKeyUsageOID as Purpose
-
-    for purposes in (e.value for e in own.extensions if isinstance(e.value, ExtendedKeyUsage)):
-        if Purpose.SERVER_AUTH not in purposes:
+    x509 = later.cryptography.x509
+    for purposes in (e.value for e in own.extensions if isinstance(e.value, x509.ExtendedKeyUsage)):
+        if x509.oid.ExtendedKeyUsageOID.SERVER_AUTH not in purposes:
             raise ConfigError(f"{setting}: not a server certificate; use a node certificate")
-        if connects and Purpose.CLIENT_AUTH not in purposes:
+        if connects and x509.oid.ExtendedKeyUsageOID.CLIENT_AUTH not in purposes:
             raise ConfigError(
                 f"{setting}: the certificate is for servers only, but nodes also "
                 "connect to each other as clients; set tls.peer_certificate to one "
@@ -334,16 +331,12 @@ def check_purposes(own: Certificate, setting: str, *, connects: bool) -> None:
 
 def is_of_node(der: bytes) -> bool:
     """Return whether this is a node certificate: one with a host name that allows server use."""
-    from cryptography.x509 import (
-        ExtendedKeyUsage,
-        SubjectAlternativeName,
-        load_der_x509_certificate,
-    )
-    from cryptography.x509.oid import ExtendedKeyUsageOID as Purpose
-
-    found = [extension.value for extension in load_der_x509_certificate(der).extensions]
-    return any(isinstance(value, SubjectAlternativeName) for value in found) and any(
-        isinstance(value, ExtendedKeyUsage) and Purpose.SERVER_AUTH in value for value in found
+    x509 = later.cryptography.x509
+    found = [extension.value for extension in x509.load_der_x509_certificate(der).extensions]
+    return any(isinstance(value, x509.SubjectAlternativeName) for value in found) and any(
+        isinstance(value, x509.ExtendedKeyUsage)
+        and x509.oid.ExtendedKeyUsageOID.SERVER_AUTH in value
+        for value in found
     )
 
 
@@ -380,11 +373,10 @@ def chain(own: Certificate, pool: Iterable[Certificate]) -> list[Certificate]:
 
 
 def is_issued_by(certificate: Certificate, issuer: Certificate) -> bool:
-    from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
-
+    failures = later.cryptography.exceptions
     try:
         certificate.verify_directly_issued_by(issuer)
-    except (InvalidSignature, UnsupportedAlgorithm, TypeError, ValueError):
+    except (failures.InvalidSignature, failures.UnsupportedAlgorithm, TypeError, ValueError):
         return False
     return True
 
@@ -399,14 +391,13 @@ def is_current(certificate: Certificate) -> bool:
 
 def hosts_of(certificate: Certificate) -> list[str]:
     """Return the host names and addresses of a certificate."""
-    from cryptography.x509 import DNSName, IPAddress, SubjectAlternativeName
-
+    x509 = later.cryptography.x509
     return [
         str(name.value)
         for extension in certificate.extensions
-        if isinstance(extension.value, SubjectAlternativeName)
+        if isinstance(extension.value, x509.SubjectAlternativeName)
         for name in extension.value
-        if isinstance(name, (DNSName, IPAddress))
+        if isinstance(name, (x509.DNSName, x509.IPAddress))
     ]
 
 

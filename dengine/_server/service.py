@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import uvloop
 from prometheus_client import Gauge
 
+import dengine
 from dengine._core.http.server import HttpServer
 from dengine._node import ports
 from dengine._node.datadir import Directory, raise_file_limit
@@ -264,9 +265,7 @@ class Service:
             listeners.append(await listen(application, http, node.identity, backlog=BACKLOG))
             await health_port.listen(health)
             for each in etcd:
-                from dengine._server.etcd import port  # rarely needed
-
-                etcd_port = port.EtcdPort(
+                etcd_port = dengine._server.etcd.port.EtcdPort(
                     remote, node, config, limit, max_watches, admission, health_port.health
                 )
                 servers.append(etcd_port)
@@ -394,9 +393,8 @@ def set_client_timeouts(port: socket.socket, idle_timeout_ms: int) -> None:
 
 def load_machines(config: Config, stack: contextlib.ExitStack) -> "AsyncRunner":
     """Load the configured state machines. Raise ConfigError on failure."""
-    from dengine._machines.worker import Worker, load_machines  # rarely needed
-
-    worker = Worker(load_machines(config.machines))
+    machines = dengine._machines.worker.load_machines(config.machines)
+    worker = dengine._machines.worker.Worker(machines)
     stack.callback(worker.close)
     return worker.runner
 
@@ -404,9 +402,7 @@ def load_machines(config: Config, stack: contextlib.ExitStack) -> "AsyncRunner":
 def start_tracing(config: Config, stack: contextlib.ExitStack) -> "Spans":
     """Set up OpenTelemetry tracing. Raise ConfigError on failure."""
     try:
-        from dengine._server.http.tracing import Provider, Spans  # optional dependency
-
-        provider = Provider(config.cluster.node_id)
+        provider = dengine._server.http.tracing.Provider(config.cluster.node_id)
     except ModuleNotFoundError as error:
         raise ConfigError(
             f"tracing.enabled = true: no module named {error.name}; run `pip install "
@@ -418,7 +414,7 @@ def start_tracing(config: Config, stack: contextlib.ExitStack) -> "Spans":
             "OTEL_... environment variables, or install what they name"
         ) from None
     stack.callback(provider.close)
-    return Spans(provider.tracer)
+    return dengine._server.http.tracing.Spans(provider.tracer)
 
 
 def export_response_memory(health_port: HealthPort) -> None:

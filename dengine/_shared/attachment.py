@@ -16,6 +16,7 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar
 
+import dengine
 from dengine import _later as later
 from dengine._core.shared.channel import Channel
 from dengine._core.shared.direct import NodeMemory
@@ -182,7 +183,7 @@ class Attachment(Pool):
                 if (
                     opening
                     and self.options.from_directory
-                    and later.served.awaits_server(self.directory)
+                    and dengine._node.served.awaits_server(self.directory)
                 ):
                     self.is_served = True
                     raise ServerDown from None
@@ -219,11 +220,11 @@ class Attachment(Pool):
 
     def _is_replaced(self) -> bool:
         """Return whether the directory now holds another store or none. Inodes are reused."""
-        meta = later.datadir.read_meta(self.directory)
+        meta = dengine._node.datadir.read_meta(self.directory)
         return (
             f"{meta['cluster']:016x}" != self.cluster
             if meta
-            else not later.datadir.has_node(self.directory)
+            else not dengine._node.datadir.has_node(self.directory)
         )
 
     def _start(self, waited_s: float, check: Callable[[], object]) -> bool:
@@ -235,7 +236,7 @@ class Attachment(Pool):
         if locked := own_lock_error(self.directory):
             raise locked
         try:
-            helper = later.launch.launch(self.directory, waited_s)
+            helper = dengine._shared.launch.launch(self.directory, waited_s)
         except OSError as cause:
             pass_time_limit(cause)
             raise cannot_attach(self.directory, cause) from None
@@ -243,7 +244,7 @@ class Attachment(Pool):
             if not helper.claimed:
                 return False
             output = helper.run(json.dumps(self.options).encode(), check)
-        text, reported, error = output.partition(later.launch.REPORT)
+        text, reported, error = output.partition(dengine._shared.launch.REPORT)
         if not reported:
             why = text.decode(errors="replace").strip().rpartition("\n")[2] or "it was killed"
             raise HelperDied(
@@ -363,12 +364,10 @@ class Attachment(Pool):
 
     async def finish_calls(self) -> None:
         """Wait for the requests that running event loops have started. Each has a deadline."""
-        import asyncio
-
         for loop, channel in self.channels.copy().items():
             for id in list(channel.pending):
-                while id in channel.pending and loop.is_running():  # noqa: ASYNC110
-                    await asyncio.sleep(0.001)
+                while id in channel.pending and loop.is_running():
+                    await later.asyncio.sleep(0.001)
 
     def _in_loops(self, method: Callable[[Channel], object]) -> None:
         for loop, channel in self.channels.copy().items():
@@ -468,9 +467,7 @@ def attachment_for(
 ) -> Attachment:
     """`chosen` names settings that the node must have even if they are defaults."""
     if health is not None:
-        from dengine._node.ports import engine_port  # loads asyncio
-
-        engine_port(config, *health)  # validates it
+        dengine._node.ports.engine_port(config, *health)  # validates it
     options = options_of(config, from_directory, machines, None if health is None else [*health])
     seconds = config.cluster.lock_timeout_ms / 1000 if lock_timeout is None else lock_timeout
     wanted = {} if isinstance(config, Section) else required(options, chosen)

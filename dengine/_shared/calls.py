@@ -9,6 +9,7 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Self, cast
 
+import dengine
 from dengine import _later as later
 from dengine._api.interfaces import MachineProxy
 from dengine._shared.attachment import CONNECT_S, Attachment
@@ -37,9 +38,7 @@ class SharedHandle(SharedCalls):
 
     def __copy__(self) -> Self:
         """Return another handle, which can be closed independently."""
-        from copy import deepcopy
-
-        return deepcopy(self)
+        return later.copy.deepcopy(self)
 
     def __del__(self) -> None:
         if self._attachment.usable:  # not after exit, when the modules' globals may be gone
@@ -51,10 +50,8 @@ def open_attachment(attachment: Attachment) -> None:
     own = attachment.options
     attachment.open()
     if own.settings["machines"] and not attachment.is_served:
-        from dengine._shared.machine_code import reload  # rarely needed
-
         try:
-            reload(attachment, own)
+            dengine._shared.machine_code.reload(attachment, own)
         except BaseException:
             attachment.close(wait=False)
             raise
@@ -76,9 +73,7 @@ def machine_class(
         raise RequestError("this store has no machines; open it with machines={name: class}")
     if name not in paths:
         raise RequestError(f"there is no machine {name!r}; available: {', '.join(paths)}")
-    from dengine._shared.machine_code import imported
-
-    return kind or imported(paths[name])
+    return kind or dengine._shared.machine_code.imported(paths[name])
 
 
 class SharedMachine(MachineProxy):
@@ -87,28 +82,26 @@ class SharedMachine(MachineProxy):
     def __init__(
         self, calls: StoreCalls | EngineCalls, name: str, kind: type[Machine] | None
     ) -> None:
-        from dengine._machines.method import methods_of
-
         self._calls = calls
         self._attachment = cast(Attachment, calls._attachment)
         self._name = name
         self._kind = kind
-        self._methods: dict[str, Method] = {} if kind is None else methods_of(kind)
+        self._methods: dict[str, Method] = (
+            {} if kind is None else dengine._machines.method.methods_of(kind)
+        )
 
     def _check_code(self, method: str, timeout: float | None) -> None:
         """Raise ConfigError if the node would run older code than this process has."""
-        from dengine._shared import machine_code
-
         assert self._kind is not None
         attachment = self._attachment
         if not attachment.code:  # it has not met its node yet
             in_loop = "asyncio" in sys.modules and sys.modules["asyncio"]._get_running_loop()
             attachment.connect(LOOP_WAIT_S if in_loop else timeout or CONNECT_S).shutdown()
         code = attachment.code
-        refused = machine_code.refusals(attachment, self._name, self._kind)
+        refused = dengine._shared.machine_code.refusals(attachment, self._name, self._kind)
         attachment.checked[self._name, self._kind] = code, refused
         if method in refused:
-            machine_code.require_code(attachment, self._name, self._kind, method)
+            dengine._shared.machine_code.require_code(attachment, self._name, self._kind, method)
 
     def __reduce__(self) -> tuple[object, ...]:
         return SharedMachine, (self._calls, self._name, self._kind)
@@ -133,7 +126,7 @@ class SharedMachine(MachineProxy):
             if method and (code is not self._attachment.code or name in refused):
                 self._check_code(name, timeout)
             given = (
-                later.offsets.for_sending((args, named))
+                dengine._values.offsets.for_sending((args, named))
                 if method is None
                 else method.for_node(args, named)
             )

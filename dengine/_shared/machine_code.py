@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import msgpack
 
+import dengine
 from dengine._core.shared.link import Disconnected
 from dengine._core.shared.pool import start_stream
 from dengine._machines import sources
@@ -110,9 +111,7 @@ def reload(attachment: Attachment, own: Options) -> None:
 
 def check_start(kinds: dict[str, type[Machine]], state: bytes, node: int, peers: list[int]) -> None:
     """Raise the error with which a helper that has these machines would refuse to start."""
-    from dengine._machines.state import MachineSet
-
-    machines = MachineSet({name: kind() for name, kind in kinds.items()})
+    machines = dengine._machines.state.MachineSet({name: kind() for name, kind in kinds.items()})
     machines.node, machines.peers = node, lambda: peers
     machines.load(state)
     if peers:  # a member of a cluster saves no state when it stops, so it replays its log

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
+import dengine
 from dengine import _later as later
 from dengine._model.default_config import Section, default_table
 from dengine._model.interrupts import ignoring
@@ -48,7 +49,9 @@ class Options(NamedTuple):
     def unknown(self) -> list[str]:
         """Return the names of the settings that only a later release has."""
         return [
-            name for name, _ in flattened(self.settings) if name not in later.config_schema.FIELDS
+            name
+            for name, _ in flattened(self.settings)
+            if name not in dengine.config._schema.FIELDS
         ]
 
     def known_settings(self) -> dict[str, Any]:
@@ -63,7 +66,9 @@ class Options(NamedTuple):
         return {
             name: os.path.join(self.cwd, value)
             for name, value in flattened(self.known_settings())
-            if value and isinstance(value, str) and later.config_schema.FIELDS[name].range == "path"
+            if value
+            and isinstance(value, str)
+            and dengine.config._schema.FIELDS[name].range == "path"
         }
 
     def save_paths(self, files: Files) -> None:
@@ -82,14 +87,14 @@ class Options(NamedTuple):
 
 def flattened(table: Mapping[str, object], prefix: str = "") -> Iterator[tuple[str, object]]:
     for name, value in table.items():
-        if prefix + name in later.config_schema.SECTIONS and isinstance(value, dict):
+        if prefix + name in dengine.config._schema.SECTIONS and isinstance(value, dict):
             yield from flattened(value, f"{prefix}{name}.")
         else:
             yield prefix + name, value
 
 
 def options_of(
-    config: later.config.Config,
+    config: dengine.config.Config,
     from_directory: bool,
     machines: Mapping[str, object] | None,
     health: list[Any] | None = None,
@@ -108,10 +113,13 @@ def options_of(
     return Options(settings, from_directory, health, path, cwd)
 
 
-def table_of(config: later.config.Config) -> dict[str, Any]:
-    settings = later.config_load.as_table(config)
+def table_of(config: dengine.config.Config) -> dict[str, Any]:
+    settings = dengine.config._load.as_table(config)
     for name in NEWER:
-        if later.config_load.value_of(config, name) == later.config_schema.FIELDS[name].default:
+        if (
+            dengine.config._load.value_of(config, name)
+            == dengine.config._schema.FIELDS[name].default
+        ):
             leave_out(settings, name)
     return settings
 
@@ -148,7 +156,7 @@ def required(options: Options, given: tuple[str, ...] = ()) -> dict[str, object]
     values = options.values()
     defaults: dict[str, object] = {"health_port": None, "machines": {}}
     if options.from_directory:
-        defaults |= flattened(later.config_load.as_table(later.config.single(".")))
+        defaults |= flattened(dengine.config._load.as_table(dengine.config.single(".")))
     return {
         name: value
         for name, value in values.items()
@@ -168,18 +176,18 @@ def check_agreement(directory: str, wanted: Mapping[str, object], running: Optio
     # A node's options may leave out a setting that has its default. They have lists for tuples.
     values = {
         name: [*field.default] if isinstance(field.default, tuple) else field.default
-        for name, field in later.config_schema.FIELDS.items()
+        for name, field in dengine.config._schema.FIELDS.items()
     } | running.values()
     for name, value in wanted.items():
         found = values.get(name, value)  # the pickle of a later release may want an unknown one
         if found == value or (name == "machines" and is_subset(value, found)):
             continue
-        show = later.config_schema.show
+        show = dengine.config._schema.show
         problem = (
             f"{printable(directory)} is already open with {name} = {show(found)}, not {show(value)}"
         )
         if name.startswith(ESSENTIAL) or (name, value) == (
-            later.config_schema.STRATEGY,
+            dengine.config._schema.STRATEGY,
             "DiskFirst",
         ):
             raise ConfigError(

@@ -19,6 +19,7 @@ import traceback
 from contextvars import Context, copy_context
 from typing import TYPE_CHECKING, Any
 
+from dengine import _later as later
 from dengine._system.log_queue import LogQueue
 from dengine._system.rate_limiter import LogRateLimiter, with_count
 from dengine._system.reasons import traceback_of
@@ -159,11 +160,9 @@ def log_loop_error(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> Non
 
 async def delivered() -> None:
     """Wait until all queued records have been handled, for at most FLUSH_TIMEOUT_S."""
-    import asyncio  # the caller has loaded it, and a Store does not need it
-
     end = time.monotonic() + FLUSH_TIMEOUT_S
     while _queue.behind and not _queue.late:
-        await asyncio.sleep(0.001)
+        await later.asyncio.sleep(0.001)
         _queue.late = time.monotonic() > end
 
 

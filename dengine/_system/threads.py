@@ -9,6 +9,8 @@ FIRST_FRAMES_BYTES = 2 << 20  # more than Python allocates before a thread repor
 
 def start_thread(thread: threading.Thread) -> None:
     """Start the thread, or raise RuntimeError."""
+    if sys.is_finalizing():  # Python 3.11 would wait for the thread for ever
+        raise RuntimeError("the interpreter is exiting")
     require_thread_memory()
     thread.start()
 

@@ -7,6 +7,9 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+import dengine
+from dengine import _later as later
+
 MAX_ADDRESS = 103  # bytes; the least that a supported system allows
 
 
@@ -16,12 +19,9 @@ def address_of(path: str) -> Iterator[str]:
     if len(os.fsencode(path)) <= MAX_ADDRESS or sys.platform == "win32":
         yield path
         return
-    from dengine._system.backend import PORTABLE  # cannot be imported on Windows
-
-    if PORTABLE or not os.path.isdir("/proc/self/fd"):
-        from tempfile import TemporaryDirectory
-
-        with TemporaryDirectory(dir="/tmp") as short:  # $TMPDIR is itself long on macOS
+    if dengine._system.backend.PORTABLE or not os.path.isdir("/proc/self/fd"):
+        # $TMPDIR is itself long on macOS.
+        with later.tempfile.TemporaryDirectory(dir="/tmp") as short:
             os.symlink(os.path.dirname(os.path.abspath(path)), f"{short}/d")
             yield f"{short}/d/{os.path.basename(path)}"
         return

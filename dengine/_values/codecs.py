@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
+import dengine
+from dengine import _later as later
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._model.names import masked
 from dengine._model.types import Decode, Encode, RoundTrip
@@ -68,15 +69,11 @@ def codec_of(
     `for_result`, they are for a memoized function; see memoized.py.
     """
     if name == "pickle":
-        import pickle
-
-        return Codec(partial(pickle.dumps, protocol=5), pickle.loads)
+        return Codec(partial(later.pickle.dumps, protocol=5), later.pickle.loads)
     if name not in ("json", "msgpack", "npy"):
         raise ArgumentError(f"codec must be 'json', 'msgpack', 'pickle' or 'npy', not {name!r}")
-    from dengine._values.numpy_types import is_array, numbers_in, round_trip_numbers
-
-    if name == "npy" or (for_result and is_array(kind)):
-        if kind is not Any and not is_array(kind):
+    if name == "npy" or (for_result and dengine._values.numpy_types.is_array(kind)):
+        if kind is not Any and not dengine._values.numpy_types.is_array(kind):
             raise TypeError(f"codec='npy' is for the type numpy.ndarray, not {kind!r}")
         return npy_codec()
     try:
@@ -90,9 +87,9 @@ def codec_of(
                 data, read = copy(value)
             except Exception as error:
                 pass_interrupt(error)
-                if not numbers_in(value):
+                if not dengine._values.numpy_types.numbers_in(value):
                     raise
-                data, read = round_trip_numbers(kind, copy, value)
+                data, read = dengine._values.numpy_types.round_trip_numbers(kind, copy, value)
         except Exception as error:
             pass_interrupt(error)
             raise ValueError(f"{reason(error)}; {advice(name, kind, value, for_result)}") from None
@@ -116,7 +113,7 @@ def checked_codec(name: CodecName, kind: object) -> Codec:
 
 def npy_codec() -> Codec:
     try:
-        from dengine._values import npy
+        npy = dengine._values.npy
     except ImportError as error:
         raise ImportError("codec='npy' needs numpy, which is an extra; install it") from error
     return Codec(npy.dumps, npy.reader())
@@ -126,75 +123,14 @@ def msgspec_codec(
     name: str, kind: object, for_result: bool
 ) -> tuple[RoundTrip, Decode, Merger | None]:
     with suppress(TypeError):  # an annotation need not be hashable
-        return new_codec(name, kind, for_result)
-    return new_codec.__wrapped__(name, kind, for_result)
-
-
-@lru_cache(256)  # a program may make a view for each request
-def new_codec(name: str, kind: object, for_result: bool) -> tuple[RoundTrip, Decode, Merger | None]:
-    import msgspec  # lazy, so that importing a client stays fast
-
-    from dengine._values import decoders, losses, memoized, offsets, records
-    from dengine._values.differences import are_same
-    from dengine._values.models import is_constant, keeping_unset, model_codec
-    from dengine._values.unknown_fields import Merger
-
-    module = getattr(msgspec, name)
-    types = records.types_in(kind)
-    models = tuple(filter(records.is_model, types))
-    decodable = decoders.decodable(kind)
-    checks = models, records.is_untyped(kind)
-    hook = partial(memoized.encode_model, *checks) if for_result else records.encode_model
-    encode = module.Encoder(enc_hook=hook).encode
-    has_iterables = any(map(records.is_iterable, types))
-    decode_other = (
-        partial(decoders.decode_items, module) if has_iterables else decoders.decode_model
-    )
-    decode = decoders.decoder_of(module, decodable, decode_other)
-    if name == "json" and records.is_model(kind) and not records.is_table(kind):
-        check_model = partial(memoized.check_model, *checks) if for_result else None
-        encode, decode = model_codec(kind, encode, check_model)
-    if for_result and models:
-        encode = partial(keeping_unset(module, encode, is_constant), decode=decode)
-    check = losses.checker(decodable)
-    has_timestamps = name == "msgpack" and offsets.may_have_datetimes(kind)
-    has_factories = any(map(records.default_factories, types))
-
-    def write(value: object) -> tuple[bytes, object]:
-        data: bytes = encode(value)
-        read = decode(data)  # msgspec checks types only when decoding
-        if has_timestamps and offsets.has_lost_offsets(value, data, read):
-            data = encode(offsets.with_offsets(value))
-            read = decode(data)
-        return data, read
-
-    def round_trip(value: object) -> tuple[bytes, object]:
-        if type(value) is OrderedDict:  # msgspec ignores `move_to_end`
-            value = dict(value)
-        data, read = write(value)
-        check(value, read)
-        if has_factories and encode(read) != data:
-            # Store the defaults that plain data lacks, or each read would make others.
-            with ignoring(ValueError):
-                complete, completed = write(read)
-                if are_same(read, completed):
-                    return complete, completed
-        return data, read
-
-    if for_result and models:
-        converting = memoized.converting(kind, round_trip)
-        if any(map(memoized.may_write_unset, models)):
-            return *memoized.keeping_unset_defaults(converting, decode), None
-        return converting, decode, None
-    has_fields = any(records.field_names(t) is not None or hasattr(t, "__total__") for t in types)
-    return round_trip, decode, Merger(name, encode, decode) if has_fields else None
+        return dengine._values.round_trips.new_codec(name, kind, for_result)
+    return dengine._values.round_trips.new_codec.__wrapped__(name, kind, for_result)
 
 
 def advice(failed: str, kind: object, value: object, for_result: bool) -> str:
     """Name a codec that can store the value, after trying it."""
-    from dengine._values.records import rows_in
-
-    if for_result and rows_in(value):  # a pickled row could not load its related rows
+    # A pickled row could not load its related rows.
+    if for_result and dengine._values.records.rows_in(value):
         return "annotate the function with a model that holds no table class"
     if type(value).__name__ == "ndarray":
         with suppress(ArgumentError, ImportError):

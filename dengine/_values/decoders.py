@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Any, ForwardRef, Protocol, TypeVar,
 
 import msgspec
 
+from dengine import _later as later
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._model.types import Decode
 from dengine._system.reasons import declared_names
@@ -79,12 +80,10 @@ def json_validator_of(kind: object) -> ValidateJson:
 
 def adapter_of(hint: Any, config: ConfigDict | None = None) -> TypeAdapter[object]:
     """Return pydantic's adapter for a type. Raise TypeError if it has none."""
-    from pydantic import PydanticUndefinedAnnotation, PydanticUserError, TypeAdapter
-
     try:
-        adapter: TypeAdapter[object] = TypeAdapter(hint, config=config)
+        adapter: TypeAdapter[object] = later.pydantic.TypeAdapter(hint, config=config)
         adapter.rebuild()
-    except (PydanticUndefinedAnnotation, PydanticUserError) as error:
+    except (later.pydantic.PydanticUndefinedAnnotation, later.pydantic.PydanticUserError) as error:
         raise TypeError(error.message) from None
     return adapter
 

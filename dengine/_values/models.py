@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from dengine import _later as later
 from dengine._model.interrupts import ignoring
 from dengine._model.types import Decode, Encode
 from dengine._system.reasons import reason
@@ -181,8 +182,6 @@ def decode_with_unset(decode: Decode, data: bytes) -> object:
 @cached_by_type
 def timeless_validator(kind: type) -> ValidateJson:
     """Return a validator that skips the checks for future and past times."""
-    from pydantic_core import SchemaValidator
-
     checks = []
 
     def copied(part: Any) -> Any:
@@ -203,7 +202,7 @@ def timeless_validator(kind: type) -> ValidateJson:
     schema = copied(validator_of(kind).core_schema)
     if not any(checks):
         return json_validator_of(kind)
-    return typing_rows(kind, SchemaValidator(schema).validate_json)
+    return typing_rows(kind, later.pydantic_core.SchemaValidator(schema).validate_json)
 
 
 decode_logged_model = partial(decode_model, json_validator_of=timeless_validator)

@@ -11,16 +11,16 @@ from ast import literal_eval
 from contextlib import suppress
 from copy import deepcopy
 from functools import lru_cache
-from importlib import import_module
 from io import BytesIO
 from math import prod
 from typing import Any, NamedTuple
 
+from dengine import _later as later
 from dengine._model.types import Decode
 
-numpy = import_module("numpy")  # an `import` would make PyInstaller package it with every program
+numpy = later.load("numpy")  # an `import` would make PyInstaller package it with every program
 ndarray = numpy.ndarray
-descr_to_dtype = import_module("numpy.lib.format").descr_to_dtype
+descr_to_dtype = later.load("numpy.lib.format").descr_to_dtype
 
 MAGIC = b"\x93NUMPY"
 VERSION = slice(6, 8)  # follows the magic, and precedes the length of the header's text

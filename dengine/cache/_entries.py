@@ -9,7 +9,6 @@ The coroutines suspend only on an async store; see _api/blocking.py.
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Callable
 from contextlib import suppress
@@ -19,6 +18,7 @@ from time import monotonic, sleep, time
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
+from dengine import _later as later
 from dengine._api.blocking import resolve, run_blocking
 from dengine._api.latest import latest
 from dengine._api.locks import WAITERS, is_lock_key
@@ -55,7 +55,7 @@ from dengine.errors import (
 if TYPE_CHECKING:
     from dengine.cache._store import CacheStore
 
-log = logging.getLogger("dengine.cache")
+log = later.Logger("dengine.cache")
 NEVER = 1e11  # the deadline of an entry without a TTL is this plus the time of writing
 MAX_TTL_S = 100 * 365 * 86400
 LONG_KEY = 500  # characters, of up to four bytes each
@@ -336,9 +336,7 @@ class Entries:
 
     async def back_off(self, attempt_s: float, conflicts: int) -> None:
         if self.is_async:
-            import asyncio  # imported here so that a blocking cache never loads it
-
-            await asyncio.sleep(backoff(attempt_s, conflicts))
+            await later.asyncio.sleep(backoff(attempt_s, conflicts))
         else:
             sleep(backoff(attempt_s, conflicts))  # noqa: ASYNC251 - runs in run_blocking
 

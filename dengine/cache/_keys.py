@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import copyreg
 import dis
-import logging
 import os
 import re
 import sys
@@ -34,13 +33,15 @@ from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 from uuid import UUID
 
+import dengine
+from dengine import _later as later
 from dengine._digest import blake2b
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._system.reasons import reason
 from dengine.cache._entries import digest
 from dengine.errors import ArgumentError
 
-log = logging.getLogger("dengine.cache")
+log = later.Logger("dengine.cache")
 PLAIN = frozenset((str, int, float, bool, bytes, type(None)))  # their reprs identify them
 UNBUFFERED = PLAIN - {bytes}
 PRINTABLE = UNBUFFERED | {Decimal, UUID, date, timedelta, type(...)}
@@ -368,8 +369,6 @@ class Describer:
             self.is_captured = before
 
     def _parts(self, value: Any) -> list[str]:
-        from dengine._values.records import fields_of, is_model  # lazy, as it imports msgspec
-
         kind: Any = type(value)
         if kind in (datetime, time):
             return [repr(value), str(value.utcoffset())]
@@ -393,10 +392,13 @@ class Describer:
             return self._function(value)
         if kind is CodeType:
             return [examine_code(value).hash]
-        if (fields := fields_of(value)) is not None and not isinstance(value, (dict, list, set)):
-            if not (is_model(kind) and value.model_extra):
+        records = dengine._values.records
+        if (fields := records.fields_of(value)) is not None and not isinstance(
+            value, (dict, list, set)
+        ):
+            if not (records.is_model(kind) and value.model_extra):
                 fields = ByName(fields)  # as the class gives them their order
-            parts = [self.describe([fields, is_model(kind) and value.model_fields_set])]
+            parts = [self.describe([fields, records.is_model(kind) and value.model_fields_set])]
             slots = [name for base in kind.__mro__ for name in vars(base).get("__slots__", ())]
             for name in sorted({*getattr(value, "__dict__", ()), *slots} - {*fields}):
                 if name.startswith("__") or isinstance(getattr(kind, name, None), cached_property):
@@ -412,7 +414,9 @@ class Describer:
         if (
             kind.__eq__ in (object.__eq__, Mapping.__eq__)
             and not is_view
-            and not isinstance(value, (tzinfo, partial, logging.Logger))
+            and not isinstance(
+                value, (tzinfo, partial, getattr(sys.modules.get("logging"), "Logger", ()))
+            )
         ):
             raise TypeError(f"objects of type {kind.__qualname__} cannot be compared by value")
         return self._pickled(value)
@@ -530,14 +534,13 @@ def class_name(kind: type) -> str:
 @lru_cache(FUNCTIONS)
 def shape_of(kind: type) -> str:
     """Hash the fields or members of a class. Generated classes, as for rows, share their names."""
-    from dengine._values.records import field_names, field_types, types_in
-
+    records = dengine._values.records
     parts: list[object] = []
     with suppress(AttributeError, NameError, SyntaxError):  # from evaluating an annotation
-        parts += field_names(kind) or getattr(kind, "_fields", ())
-        for each in types_in(kind):
+        parts += records.field_names(kind) or getattr(kind, "_fields", ())
+        for each in records.types_in(kind):
             if isinstance(each, type):
-                parts.append(field_types(each))
+                parts.append(records.field_types(each))
                 parts += (getattr(each, name, None) for name in ("__members__", "model_fields"))
     return digest(re.sub(r" at 0x\w+|__(mp_)?main__", "", repr(parts)))[:16]
 
@@ -555,10 +558,11 @@ def body_of(kind: type) -> dict[str, object]:
 
 def notebook_body_of(kind: type) -> list[object]:
     """Return what a notebook's cell has defined for a class: bases, defaults, values and code."""
-    from dengine._values.records import default_factories, field_names
-
+    records = dengine._values.records
     defaults = []
-    if field_names(kind) or issubclass(kind, tuple):  # with slots, only the signature has them
+    if records.field_names(kind) or issubclass(
+        kind, tuple
+    ):  # with slots, only `signature` has them
         with ignoring(TypeError, ValueError):
             defaults = [each.default for each in signature(kind).parameters.values()]
     body = ByName()
@@ -572,7 +576,7 @@ def notebook_body_of(kind: type) -> list[object]:
     constants = [
         each for each in defaults if type(each) in PRINTABLE or isinstance(each, (tuple, Enum))
     ]
-    return [kind.__bases__, constants, default_factories(kind), body]
+    return [kind.__bases__, constants, records.default_factories(kind), body]
 
 
 def functions_in(member: object) -> list[FunctionType]:

@@ -15,7 +15,6 @@ results of such functions into misses.
 
 from __future__ import annotations
 
-import logging
 import sys
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
@@ -26,6 +25,8 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar, get_origin, get_type_hints
 from zlib import crc32
 
+import dengine
+from dengine import _later as later
 from dengine._api.blocking import resolve, run_blocking
 from dengine._api.once import Turn, exclusively, is_async, is_held, not_async
 from dengine._model.arguments import Duration
@@ -52,7 +53,7 @@ if TYPE_CHECKING:
     from dengine._api.locks.tasks import AsyncLock
     from dengine.cache._store import CacheStore
 
-log = logging.getLogger("dengine.cache")
+log = later.Logger("dengine.cache")
 LOCK_TTL_S = 10  # how long other callers wait for a process that died while computing a result
 PAUSE_S = 5.0  # how long a function goes without a store that did not respond
 STORE_ERRORS = UnavailableError, FatalError, NoSpaceError, TooLargeError
@@ -385,9 +386,8 @@ def result_type(function: Callable[..., object]) -> object:
 
     function = unwrap(function)
     if sys.version_info >= (3, 14) and hasattr(function, "__annotate__"):
-        from annotationlib import Format, get_annotations
-
-        annotations = get_annotations(function, format=Format.FORWARDREF)
+        as_references = later.annotationlib.Format.FORWARDREF
+        annotations = later.annotationlib.get_annotations(function, format=as_references)
     else:
         annotations = getattr(function, "__annotations__", {})
     stub.__annotations__ = {"return": annotations.get("return", Any)}
@@ -396,15 +396,14 @@ def result_type(function: Callable[..., object]) -> object:
 
 def check_annotation(kind: object) -> None:
     """Raise TypeError if an annotation does not say which classes a result must be read as."""
-    from dengine._values.numpy_types import is_array  # lazy: these import msgspec
-    from dengine._values.records import is_bounded, is_iterable, types_in
-
-    if is_array(kind):  # even a bare `NDArray`, since each array is stored with its dtype
+    records = dengine._values.records
+    # Even a bare `NDArray` does, since each array is stored with its dtype.
+    if dengine._values.numpy_types.is_array(kind):
         return
-    for each in types_in(kind):
-        if is_iterable(each):
+    for each in records.types_in(kind):
+        if records.is_iterable(each):
             raise TypeError(f"{each} does not say how to read it back, as a list or tuple would")
-    outer = types_in(kind, in_records=False)
+    outer = records.types_in(kind, in_records=False)
     # The variables of an alias such as `NDArray[float32]` stand for its arguments.
     filled_in = [
         variable
@@ -413,7 +412,7 @@ def check_annotation(kind: object) -> None:
         if variable not in getattr(kind, "__parameters__", ())
     ]
     for each in outer:
-        if is_bounded(each) and each not in filled_in:
+        if records.is_bounded(each) and each not in filled_in:
             raise TypeError(f"the type variable {each} would be read as its bound")
 
 

@@ -2,12 +2,14 @@
 
 import signal
 import sys
-from importlib import import_module
 from importlib.util import find_spec
 from keyword import iskeyword
+from typing import TYPE_CHECKING
 
 import click
 
+import dengine
+from dengine import _later as later
 from dengine import errors
 from dengine._model.without_core import unavailable
 from dengine._system.addresses import with_shown_addresses
@@ -15,6 +17,11 @@ from dengine.cli.arguments import Group
 from dengine.cli.credentials import add_credential_options
 from dengine.cli.output import print_error, status_of
 from dengine.version import VERSION
+
+if TYPE_CHECKING:
+    from dengine.cli import backup, endpoints, paths  # noqa: F401
+
+later.import_on_use(globals())
 
 # Command name -> its module and summary. Modules are imported on demand, so that `serve` does not
 # load rich, and `--help` loads none of them.
@@ -69,7 +76,7 @@ class Root(Group):
         if (module := module_of(name)) is None:
             return missing_command(name)
         function = f"{name}_" if iskeyword(name) else name
-        command: click.Command = getattr(import_module(module), function)
+        command: click.Command = getattr(later.load(module), function)
         return add_credential_options(command)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -126,9 +133,7 @@ def missing_command(name: str) -> click.Command:
 
 def without_secrets(message: str) -> str:
     """Redact tokens and URLs. Messages quote arguments, which may be in the wrong place."""
-    from dengine._security.tokens import redacted  # lazy, as it loads msgspec
-
-    return redacted(with_shown_addresses(message))
+    return dengine._security.tokens.redacted(with_shown_addresses(message))
 
 
 @click.group(

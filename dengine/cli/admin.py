@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 
 import click
 
+import dengine
 from dengine import errors
 from dengine.cli.arguments import F, seconds_option
 from dengine.client._auth import load_credentials
@@ -167,9 +168,7 @@ def failure_reason(error: Exception) -> str:
     """Return a short description of why a node could not be reached."""
     reason = getattr(error, "reason", error)
     if is_tls_error(reason):
-        from dengine._system.tls_errors import explain_tls_error
-
-        return explain_tls_error(reason, "--ca")
+        return dengine._system.tls_errors.explain_tls_error(reason, "--ca")
     return str(getattr(reason, "strerror", None) or reason)
 
 

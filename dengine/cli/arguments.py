@@ -11,6 +11,8 @@ from typing import Any, TypeVar
 
 import click
 
+from dengine import _later as later
+
 F = TypeVar("F", bound=Callable[..., None])
 
 
@@ -122,9 +124,7 @@ class Group(click.Group):
             names = self.list_commands(ctx)
             name = args[0].lower()
             synonym = SYNONYMS.get(name, "")
-            from difflib import get_close_matches  # rarely needed
-
-            near = [synonym] if synonym in names else get_close_matches(name, names)
+            near = [synonym] if synonym in names else later.difflib.get_close_matches(name, names)
             if not near and name in ("rm", "remove") and "delete" in names:
                 near = ["delete"]
             if name.startswith("-") or not near:

@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, cast
 import click
 from click.core import ParameterSource
 
+import dengine
+from dengine import _later as later
 from dengine import errors
 from dengine._model.names import ADMIN_TOKEN_FILE, SERVED_FILE, SOCKET_FILE, TOKEN, TOKEN_FILE
 from dengine._model.without_core import require_core
@@ -52,13 +54,11 @@ def check_directory(directory: str, instead_of: str, *, may_create: bool = False
     `instead_of` is an option that must not be given.
     """
     require_core("--dir")
-    from dengine.cli.paths import is_vacant, require_data_directory  # not in the pure Python wheel
-
     if click.get_current_context().get_parameter_source(instead_of) is ParameterSource.COMMANDLINE:
         raise click.UsageError(f"--dir cannot be combined with --{instead_of}.")
-    if may_create and is_vacant(directory):
+    if may_create and dengine.cli.paths.is_vacant(directory):
         return True
-    require_data_directory(directory)
+    dengine.cli.paths.require_data_directory(directory)
     return False
 
 
@@ -68,18 +68,13 @@ def attached(
 ) -> Iterator[SharedStore]:
     """Open a store with shared=True."""
     is_new = check_directory(directory, instead_of, may_create=may_create)
-    from dengine._shared.launch import early_helper
-
     if is_new:
         with suppress(OSError):
             os.remove(os.path.join(directory, SERVED_FILE))
-    with early_helper(directory):
-        import dengine.client  # noqa: F401 - for the command, while the helper is still loading
-        from dengine.store import open_store
-        from dengine.store._shared import SharedStore
-
-        store = open_store(directory, shared=True, lock_timeout=0)
-    assert isinstance(store, SharedStore)
+    with dengine._shared.launch.early_helper(directory):
+        later.load("dengine.client")  # for the command, while the helper is still loading
+        store = dengine.store.open_store(directory, shared=True, lock_timeout=0)
+    assert isinstance(store, dengine.store._shared.SharedStore)
     with store:
         if is_new:
             print_error(f"created a new store in {directory}")
@@ -88,10 +83,8 @@ def attached(
 
 def load_if_closed(directory: str) -> Store | None:
     """Return the store in read-only mode, or None if a process has it open for writing."""
-    from dengine.store import open_store
-
     with suppress(errors.LockedError):
-        return open_store(directory, readonly=True)
+        return dengine.store.open_store(directory, readonly=True)
     return None
 
 
@@ -102,9 +95,9 @@ def with_directory(command: Callable[..., None], access: Access) -> Callable[...
     def run(directory: str | None, endpoint: str, **arguments: object) -> None:
         if directory is None:
             if "," in endpoint:
-                from dengine.cli.endpoints import require_one_cluster  # --dir needs no client yet
-
-                require_one_cluster(endpoint, cast(float, arguments["timeout"]))
+                dengine.cli.endpoints.require_one_cluster(
+                    endpoint, cast(float, arguments["timeout"])
+                )
             return command(endpoint=endpoint, **arguments)
         if access in (Access.GET, Access.SCAN):
             check_directory(directory, "endpoint")

@@ -6,6 +6,7 @@ from dataclasses import asdict
 
 import click
 
+import dengine
 from dengine.cli.directory import require_node, verify
 from dengine.cli.fsck.findings import Finding, Severity
 from dengine.cli.fsck.scan import lock_holder
@@ -58,10 +59,8 @@ def check(directory: str, as_json: bool) -> None:
 
 def check_backup(file: str, as_json: bool) -> int:
     """Print one line about a backup, and return the exit status."""
-    from dengine.cli.backup import verified  # rarely needed
-
     try:
-        verdict, means = Severity.FINE, f"{verified(file)}: intact"
+        verdict, means = Severity.FINE, f"{dengine.cli.backup.verified(file)}: intact"
     except CorruptionError as error:
         verdict, means = Severity.CORRUPT, f"damaged, or not a backup: {error}"
     except (Error, OSError) as error:

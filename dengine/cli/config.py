@@ -4,6 +4,7 @@ import os
 
 import click
 
+import dengine
 from dengine._core.node.status import IDEMPOTENCY_RESULT_BYTES
 from dengine._node import ports
 from dengine._node.datadir import read_meta
@@ -30,11 +31,9 @@ def check(file: str, node_id: int | None) -> None:
     Applies environment variables to FILE as `dengine serve` does. Ports in use and directory
     permissions are reported as warnings.
     """
-    from dengine._server import service
-
     c = load(file, {"cluster.node_id": node_id})
     ports.check_protection(c)
-    service.check(c)
+    dengine._server.service.check(c)
     if (owner := read_meta(c.cluster.db_root_dir).get("node", 0)) not in (0, c.cluster.node_id):
         raise ConfigError(
             f"cluster.db_root_dir = {c.cluster.db_root_dir}: belongs to node {owner},"

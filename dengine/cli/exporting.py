@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+import dengine
 from dengine import errors
 from dengine.cli.arguments import TextCommand, bytes_of, ignored_prefix_option
 from dengine.cli.attach import Access
@@ -105,12 +106,10 @@ def from_node(client: Client, prefix: bytes) -> RangeIterator[bytes]:
 
 def from_store(store: Store, prefix: bytes) -> Generator[bytes, None, None]:
     """The same for a store that was loaded into this process."""
-    from dengine._core.http import listing  # the pure Python wheel lacks it
-
     scan = store._pin().scan(prefix)
-    leases = listing.Export(store._driver)
+    leases = dengine._core.http.listing.Export(store._driver)
     while not scan.ended:
-        yield listing.lines(scan, CHUNK_BYTES, CHUNK_BYTES, leases)
+        yield dengine._core.http.listing.lines(scan, CHUNK_BYTES, CHUNK_BYTES, leases)
 
 
 def has_machines(db: Client | Store) -> bool:
@@ -122,9 +121,7 @@ def has_machines(db: Client | Store) -> bool:
             raise
         except errors.RequestError:  # a node without any responds with 404
             return False
-    from dengine._core.calls.machines import get_machine_log  # the pure Python wheel lacks it
-
-    return get_machine_log(db._driver).count > 0
+    return dengine._core.calls.machines.get_machine_log(db._driver).count > 0
 
 
 class Chunks(Rows[bytes]):

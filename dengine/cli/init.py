@@ -18,6 +18,7 @@ from typing import Any, get_args
 import click
 from click.core import ParameterSource
 
+import dengine
 from dengine import config
 from dengine._model.names import CA, TOKEN_FILE
 from dengine._model.without_core import has_core
@@ -164,10 +165,8 @@ def init(directory: str, *, yes: bool, force: bool, **options: Any) -> None:
     texts |= issued
     write(directory, texts, force=force)
     if LOCAL in plan.targets and plan.is_local and has_core():
-        from dengine._node.served import mark_new  # not in the pure Python wheel
-
         for node in plan.nodes():
-            mark_new(f"{plan.local_data}/n{node.id}")
+            dengine._node.served.mark_new(f"{plan.local_data}/n{node.id}")
     for warning in warnings:
         click.echo(f"warning: {warning}", err=True)
     for name, (flag, users) in ONLY_FOR.items():
@@ -256,8 +255,7 @@ def certificates(plan: Plan, outputs: list[Target]) -> tuple[dict[str, str], lis
 
     The existing CA and usable certificates are kept. Those that expire soon are renewed.
     """
-    from dengine._security import ca  # rarely needed
-
+    ca = dengine._security.ca
     directory = Path(plan.directory)
     hosts: dict[str, tuple[str, ...]] = {}
     for target in outputs:

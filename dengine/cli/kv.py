@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NoReturn, TypeVar
 import click
 from click.core import ParameterSource
 
+import dengine
 from dengine import errors
 from dengine._model.arguments import CONSISTENCIES
 from dengine._model.json_fields import json_field
@@ -137,10 +138,8 @@ def get(
     if as_json:
         value = json_line(bytes_of(key), value, entry.mod_revision)
     elif sys.stdout.isatty():
-        from dengine._system.logs import escaped  # lazy: a script does not need it
-
         lines = value.decode(errors="backslashreplace").split("\n")
-        value = "".join(f"{escaped(line)}\n" for line in lines).encode()
+        value = "".join(f"{dengine._system.logs.escaped(line)}\n" for line in lines).encode()
     click.echo(value, standard_output(), nl=False)
 
 
@@ -201,12 +200,10 @@ def writing() -> Iterator[None]:
 @contextmanager
 def open_client(endpoint: str, timeout: float, *, slow: str = "") -> Iterator[Client]:
     """Yield a Client. Report a slow request on a terminal."""
-    from dengine.client import Client  # not before --dir has started its helper
-
     slow = slow or f"no response yet from {endpoint}; retrying for up to {timeout:g} s"
     waiting = threading.Timer(SLOW_S, print_error, [slow])
     waiting.daemon = True
-    with Client(endpoint, timeout) as client:
+    with dengine.client.Client(endpoint, timeout) as client:
         if sys.stderr is not None and sys.stderr.isatty():
             start_thread(waiting)
         try:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+import dengine
 from dengine import errors
 from dengine._model.types import Consistency
 from dengine.cli.arguments import TextCommand, bytes_of, ignored_prefix_option
@@ -92,14 +93,11 @@ def list(
 
 def entries_of(db: Client | Store, selected: Bounds) -> Rows:
     """Return the key, value and revision of each item."""
-    from dengine.client import Client  # not before --dir has started its helper
-
-    if isinstance(db, Client):
+    if isinstance(db, dengine.client.Client):
         return db._stream(entries(selected), None)
-    from dengine._core.store.scan import Part  # the pure Python wheel lacks it
-
     prefix, start, end, limit, reverse, _ = selected
-    rows = db._pin().scan(prefix, start, end or None, limit=limit, reverse=reverse, part=Part.ROWS)
+    part = dengine._core.store.scan.Part.ROWS
+    rows = db._pin().scan(prefix, start, end or None, limit=limit, reverse=reverse, part=part)
     return (row[:3] for row in rows)
 
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, BinaryIO, TextIO
 
 import click
 
+from dengine import _later as later
 from dengine._system import stdio
 from dengine._system.addresses import with_shown_addresses
 
@@ -61,9 +62,7 @@ def console(*, wide: bool = False) -> Console:
 
     With `wide`, table rows are not wrapped unless the output is a terminal.
     """
-    from rich.console import Console  # lazy, so that `serve` does not load rich
-
-    result = Console(markup=False, emoji=False)
+    result = later.rich.console.Console(markup=False, emoji=False)
     if wide and not result.is_terminal:
         result.width = PIPE_COLUMNS
     return result

@@ -7,6 +7,7 @@ from contextlib import suppress
 
 import click
 
+import dengine
 from dengine import config
 from dengine._model.names import START_FILE
 from dengine._node import ports
@@ -84,6 +85,4 @@ def serve(
     if not os.path.exists(os.path.join(settings.cluster.db_root_dir, START_FILE)):
         with suppress(ports.NoAddressError):  # reported by the server, with exit status 1
             ports.check(settings)
-    from dengine._server import service
-
-    click.get_current_context().exit(service.run(settings, level))
+    click.get_current_context().exit(dengine._server.service.run(settings, level))

@@ -14,6 +14,14 @@ _async_wait.py          how a task waits for sockets
 _poller.py              waits for a task whose event loop cannot, as on Windows
 """
 
+from typing import TYPE_CHECKING
+
+from dengine import _later as later
 from dengine.client._sync import Client
+
+if TYPE_CHECKING:
+    from dengine.client import _async, _commands, _tls, _urls  # noqa: F401
+
+later.import_on_use(globals())
 
 __all__ = ["Client"]

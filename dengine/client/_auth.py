@@ -11,6 +11,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, NamedTuple
 
+import dengine
 from dengine import _later as later
 from dengine._model.names import CA, CERTIFICATE, KEY, TOKEN, TOKEN_FILE
 from dengine._system.clock import monotonic
@@ -69,15 +70,13 @@ class Credentials(NamedTuple):
 
     def secure(self, host: str) -> Callable[[socket], TlsSocket]:
         """Return a function that wraps a socket to `host` in TLS. Raises ConfigError."""
-        from dengine.client._tls import TlsSocket
-
         context = context_of(self, *self.stamps())
 
         def secured(sock: socket) -> TlsSocket:
             nonlocal context
             with suppress(ConfigError):  # the files may be being rewritten; keep the last context
                 context = context_of(self, *self.stamps())
-            return TlsSocket(sock, context, host)
+            return dengine.client._tls.TlsSocket(sock, context, host)
 
         return secured
 
@@ -86,15 +85,13 @@ class Credentials(NamedTuple):
 
     def context(self) -> ssl.SSLContext:
         """Build an SSL context. Raise ConfigError for an unreadable or invalid file."""
-        import ssl
-
         is_directory = os.path.isdir(self.ca)
         ca = "" if is_directory else self.ca
         with loading("CA certificate", "specify a PEM file", ca) as (cafile,):
-            context = ssl.create_default_context(
+            context = later.ssl.create_default_context(
                 cafile=cafile or None, capath=self.ca if is_directory else None
             )
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate needs no root
+        context.verify_flags |= later.ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate needs no root
         if self.certificate:
             with loading(
                 "certificate with a matching key",
@@ -134,10 +131,12 @@ def loading(what: str, advice: str, *files: str) -> Iterator[list[str]]:
     named = [file for file in files if file]
     try:
         with ExitStack() as stack:
-            yield [stack.enter_context(later.pem.pem_path(file, READABLE)) for file in files]
+            yield [
+                stack.enter_context(dengine._system.pem.pem_path(file, READABLE)) for file in files
+            ]
     except OSError as error:  # includes SSLError
         for file in named:
-            later.pem.read_pem(file, READABLE)
+            dengine._system.pem.read_pem(file, READABLE)
         reason = getattr(error, "reason", None)
         why = f" ({reason.replace('_', ' ').lower()})" if reason else ""
         raise ConfigError(f"{', '.join(named)}: found no {what}{why}; {advice}") from None

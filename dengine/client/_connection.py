@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Generic, Protocol, Self, TypeVar
 
 import httptools
 
+from dengine import _later as later
 from dengine._model.interrupts import ignoring
 from dengine.client._network import reason
 from dengine.errors import ForkedError
@@ -372,7 +373,5 @@ class ResponseStream:
 def describe(code: int) -> str:
     """Return the message for a socket's error code."""
     if sys.platform == "win32":  # os.strerror does not know those of Winsock
-        from ctypes import FormatError
-
-        return FormatError(code).rstrip(".")
+        return later.ctypes.FormatError(code).rstrip(".")
     return os.strerror(code)

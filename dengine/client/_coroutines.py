@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import TypeVar, overload
 
-from dengine import _later as later
+import dengine
 from dengine._api._async import AsyncDatabase
 from dengine._model.arguments import (
     Duration,
@@ -127,7 +127,9 @@ class Coroutines(AsyncDatabase):
         if fence is None:
             return await self._commit(self._writes.add(key, n, ttl), timeout)
         add = {"add": {"key": check_key(key), "n": n, "ttl": seconds(ttl)}}
-        return await self._commit(later.locks.fenced_count(self._writes, [add], fence), timeout)
+        return await self._commit(
+            dengine._api.locks.fenced_count(self._writes, [add], fence), timeout
+        )
 
     async def count(
         self,
@@ -189,5 +191,5 @@ class Coroutines(AsyncDatabase):
         if fence is None:
             return await self._commit(self._writes.txn(compare, then, otherwise), timeout)
         return await self._commit(
-            later.locks.fenced(self._writes.txn, compare, then, otherwise, fence), timeout
+            dengine._api.locks.fenced(self._writes.txn, compare, then, otherwise, fence), timeout
         )

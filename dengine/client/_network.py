@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import sys
+import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -11,6 +12,7 @@ from contextlib import suppress
 from dengine._model.interrupts import ignoring, pass_time_limit
 from dengine._system import readiness, stdio
 from dengine._system.clock import monotonic
+from dengine._system.threads import start_thread
 from dengine._system.unix import address_of
 from dengine.client._resolver import IpAddress, Resolved, SocketAddress, resolve
 
@@ -62,12 +64,6 @@ class Lookup:
     done = notify = -1  # the ends of a socket pair
 
     def __init__(self, host: str, port: int, names: Sequence[str], report: Report) -> None:
-        if sys.is_finalizing():  # Python 3.11 would wait for the thread for ever
-            raise RuntimeError("the interpreter is exiting")
-        import threading
-
-        from dengine._system.threads import start_thread
-
         stdio.hold()
         self.done, self.notify = (end.detach() for end in socket.socketpair())
         thread = threading.Thread(

@@ -13,6 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
+from dengine import _later as later
 from dengine import errors
 from dengine._model.outcomes import (
     OUTCOMES,
@@ -143,13 +144,14 @@ def retry_after(response: Response) -> float:
     text = response.header(b"Retry-After")
     if not text or text.isdecimal():
         return float(text or 0)
-    from email.utils import mktime_tz, parsedate_tz  # rarely needed
-
     with suppress(ValueError, OverflowError):
         # The sender's own date, if it has one, makes up for a difference between the clocks.
-        at, now = parsedate_tz(text), parsedate_tz(response.header(b"Date"))
+        utils = later.email.utils
+        at, now = utils.parsedate_tz(text), utils.parsedate_tz(response.header(b"Date"))
         if at is not None:
-            return max(0.0, mktime_tz(at) - (time.time() if now is None else mktime_tz(now)))
+            return max(
+                0.0, utils.mktime_tz(at) - (time.time() if now is None else utils.mktime_tz(now))
+            )
     return 0.0
 
 

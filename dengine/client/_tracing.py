@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import cache
 from typing import TYPE_CHECKING, TypeVar
 
+from dengine import _later as later
 from dengine.version import VERSION
 
 if TYPE_CHECKING:
@@ -35,8 +36,7 @@ def is_active() -> bool:
 
 @cache
 def _probe() -> Callable[[], bool]:
-    from opentelemetry import context, trace
-
+    context, trace = later.opentelemetry.context, later.opentelemetry.trace
     trace.get_tracer_provider()  # loads the one that the environment names, if any
     # Calling that each time would add a tenth to a request. Without the private name, always trace.
     return lambda: (
@@ -52,8 +52,7 @@ def route_of(target: str) -> str:
 
 def traced(loop: RetryLoop[T], results: list[T]) -> Steps[None]:
     """Return the steps of a request, inside a span that is propagated to the node."""
-    from opentelemetry import propagate, trace
-
+    propagate, trace = later.opentelemetry.propagate, later.opentelemetry.trace
     request = loop.request
     route = route_of(request.path)
     span = trace.get_tracer("dengine.client", VERSION).start_span(

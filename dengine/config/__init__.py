@@ -7,6 +7,9 @@ built in code; it is then validated when the node starts.
 `python -m dengine.config` prints the settings reference.
 """
 
+from typing import TYPE_CHECKING
+
+from dengine import _later as later
 from dengine.config._load import load, loads, single
 from dengine.config._reference import reference
 from dengine.config._schema import (
@@ -34,6 +37,11 @@ from dengine.config._schema import (
     Watch,
     split_address,
 )
+
+if TYPE_CHECKING:
+    from dengine.config import _load, _schema, _toml  # noqa: F401
+
+later.import_on_use(globals())
 
 __all__ = [
     "Access",

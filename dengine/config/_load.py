@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import logging
 import os
 import re
 from collections.abc import Iterator, Mapping
@@ -11,6 +10,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+import dengine
+from dengine import _later as later
 from dengine._system.addresses import with_shown_addresses
 from dengine._system.paths import store_path, user_path
 from dengine.config._messages import closest, explain
@@ -36,7 +37,7 @@ ENVIRONMENT = "DENGINE__"  # + SECTION__KEY
 # Variable names with single underscores are a common mistake and cause a warning.
 MISSPELLED = {f"DENGINE_{key.upper().replace('.', '_')}": key for key in FIELDS}
 
-log = logging.getLogger("dengine")
+log = later.Logger("dengine")
 
 
 def load(
@@ -53,9 +54,7 @@ def load(
         environ: The environment, whose `DENGINE__SECTION__KEY` variables override the file.
             Defaults to `os.environ`.
     """
-    from dengine.config._toml import read_file
-
-    text, name = read_file(user_path(path, "configuration"))
+    text, name = dengine.config._toml.read_file(user_path(path, "configuration"))
     return loads(text, name, overrides, os.environ if environ is None else environ)
 
 
@@ -70,9 +69,7 @@ def loads(
         overrides: As in `load`.
         environ: As in `load`, but by default no environment variables apply.
     """
-    from dengine.config._toml import parse_toml
-
-    config = _check(name, parse_toml(text, name), overrides, environ)
+    config = _check(name, dengine.config._toml.parse_toml(text, name), overrides, environ)
     if any(m.status == 2 for m in config.cluster.initial_cluster):
         log.warning("%s: status = 2 is read as 3 (active)", name)
     if not config.raft.snapshot.enable:
@@ -231,10 +228,8 @@ def _from_environment(environ: Mapping[str, str]) -> Iterator[tuple[str, Setting
         if path not in FIELDS:
             raise _unknown(f"${name}", path.lower(), value)
         if environ[name].strip()[0] in "'\"":
-            from dengine.config._toml import toml_value
-
             with contextlib.suppress(ValueError, RecursionError):
-                value = toml_value(environ[name])
+                value = dengine.config._toml.toml_value(environ[name])
         yield path, Setting(value, f"${name}")
 
 

@@ -3,6 +3,8 @@
 import re
 from collections.abc import Iterable
 
+from dengine import _later as later
+
 KINDS = {
     "int": "an integer",
     "float": "a float",
@@ -14,9 +16,7 @@ KINDS = {
 
 
 def closest(word: str, known: Iterable[str], cutoff: float = 0.6) -> list[str]:
-    from difflib import get_close_matches  # a valid configuration does not need it
-
-    return get_close_matches(word, known, 1, cutoff)
+    return later.difflib.get_close_matches(word, known, 1, cutoff)
 
 
 def explain(what: str, value: object) -> str:

@@ -12,6 +12,7 @@ from typing import get_args
 
 import msgspec
 
+import dengine
 from dengine.config._schema import FIELDS, KEYS, Batch, BatchPolicy, Member, Mmap, Policy, Strategy
 
 # The words that a whole setting may be.
@@ -58,9 +59,7 @@ def _interpretations(value: object) -> Iterator[object]:
     if isinstance(value, str):
         yield value.strip()
         yield {"true": True, "false": False}.get(value.strip().lower(), value)
-        from dengine.config._toml import toml_value
-
-        for read in (toml_value, json.loads):
+        for read in (dengine.config._toml.toml_value, json.loads):
             with contextlib.suppress(ValueError, RecursionError):
                 yield _normalize_setting(read(value.strip()))
 

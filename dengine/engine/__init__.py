@@ -13,7 +13,15 @@ _base.py     what the two engines have in common
 The methods of every store and client are in dengine/_api/, with compiled overrides in _core/calls/.
 """
 
-from dengine.engine._base import Leadership
-from dengine.engine._engine import Engine
+from typing import TYPE_CHECKING
+
+from dengine import _later as later
+
+if TYPE_CHECKING:
+    from dengine.engine import _shared  # noqa: F401
+    from dengine.engine._base import Leadership
+    from dengine.engine._engine import Engine
+
+later.import_on_use(globals(), Engine="_engine", Leadership="_base")
 
 __all__ = ["Engine", "Leadership"]

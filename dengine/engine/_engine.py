@@ -21,6 +21,7 @@ from collections.abc import (
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast
 
+import dengine
 from dengine import _later as later
 from dengine import config as configuration
 from dengine._api import many
@@ -121,9 +122,9 @@ def _similar_configuration(path: Path) -> str:
     """Return a node's configuration file beside `path` with nearly the same name, or ""."""
     with contextlib.suppress(OSError):
         if files := {file.stem.lower(): file for file in path.parent.glob("*.toml")}:
-            from difflib import get_close_matches  # lazy: rarely needed
-
-            for name in get_close_matches(path.name.lower(), files, cutoff=SIMILARITY):
+            for name in later.difflib.get_close_matches(
+                path.name.lower(), files, cutoff=SIMILARITY
+            ):
                 if files[name].is_file() and b"[cluster]" in files[name].read_bytes():
                     return str(files[name])
     return ""
@@ -152,7 +153,7 @@ class Engine(EngineBase, BaseEngine):
             raise TypeError("use Engine.open(directory or configuration) to create an Engine")
         if loop not in ("own", "current"):
             raise ValueError(f"loop must be 'own' or 'current', not {loop!r}")
-        later.load_all()  # a node outlives many deployments
+        later.load_features("dengine._embedded")  # a node outlives many deployments
         self.config: configuration.Config = settings
         """The node's configuration."""
         self._own_thread = loop == "own"
@@ -236,9 +237,9 @@ class Engine(EngineBase, BaseEngine):
         self._started = True
         try:
             if self._machines is not None:
-                from dengine._machines.async_runner import AsyncRunner  # lazy: rarely needed
-
-                self._runner = AsyncRunner(self._machines, self._own_thread)
+                self._runner = dengine._machines.async_runner.AsyncRunner(
+                    self._machines, self._own_thread
+                )
                 self._engine_thread.machines = self._runner
             await self._engine_thread.start(self._own_thread)
             if self._runner is not None:
@@ -324,9 +325,7 @@ class Engine(EngineBase, BaseEngine):
             if self._machines is not None:
                 raise self._closed_error()
             raise RequestError("this engine has no machines; open it with machines={name: object}")
-        from dengine._machines.async_runner import AsyncCalls
-
-        return MachineProxy.register(AsyncCalls)(self._runner, name)
+        return MachineProxy.register(dengine._machines.async_runner.AsyncCalls)(self._runner, name)
 
     def _item(
         self, key: Bytes, consistency: Consistency | None, timeout: float | None

@@ -15,8 +15,8 @@ import weakref
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, TypeVar
 
-import uvloop
-
+import dengine
+from dengine import _later as later
 from dengine._core.node import status
 from dengine._node import ports
 from dengine._node.join import cluster_to_join
@@ -118,7 +118,7 @@ class EngineThread:
     def _run(self) -> None:
         """The body of the node's own thread."""
         try:
-            with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+            with asyncio.Runner(loop_factory=new_loop) as runner:
                 runner.run(self._run_node(own=True))
         except Exception as error:  # such as too many open files for a new loop
             _resolve(self._ended if self._ready.done() else self._ready, error)
@@ -176,10 +176,10 @@ class EngineThread:
         node.failed.add_done_callback(lambda _: on_ended())
         self._opened(node)
         if self._health_port is not None and port is not None:
-            from dengine._server.health_port import HealthPort  # most engines have no health port
-
             ports.ready(port)
-            self._health_server = HealthPort(node, self._config, host=self._health_port.host)
+            self._health_server = dengine._server.health_port.HealthPort(
+                node, self._config, host=self._health_port.host
+            )
             await self._health_server.listen(port)
         _resolve(self._ready, None)
         if not self.closed:  # a stop requested before the loop was known did not set the event
@@ -299,6 +299,13 @@ def weak_callback(method: Callable[..., None]) -> Callable[..., None]:
             found(*arguments)
 
     return call
+
+
+def new_loop() -> asyncio.AbstractEventLoop:
+    try:
+        return later.uvloop.new_event_loop()
+    except RuntimeError:  # Python refuses to import its thread pool once the main thread has ended
+        return asyncio.new_event_loop()
 
 
 def _promise() -> Promise:

@@ -16,6 +16,7 @@ import os
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, cast
 
+import dengine
 from dengine import _later as later
 from dengine._model.default_config import as_section, default_table
 from dengine._system.paths import store_path, user_path
@@ -23,15 +24,11 @@ from dengine.errors import ConfigError
 
 if TYPE_CHECKING:
     from dengine._machines.base import Machine
+    from dengine.store import _readonly, _shared, _unshared  # noqa: F401
     from dengine.store._unshared import Store
-else:
 
-    def __getattr__(name):
-        """Import `Store` on demand, as a process that attaches to a node needs none of its own."""
-        if name != "Store":
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return later.unshared.Store
-
+# A process that attaches to a node needs no `Store` of its own.
+later.import_on_use(globals(), Store="_unshared")
 
 __all__ = ["Store", "open_store"]
 
@@ -39,10 +36,10 @@ __all__ = ["Store", "open_store"]
 def open_store(
     directory: str | bytes | os.PathLike[str] | os.PathLike[bytes],
     *,
-    strategy: later.config.Strategy | None = None,
+    strategy: dengine.config.Strategy | None = None,
     flush_policy: object = None,
     lock_timeout: float | None = None,
-    mmap: later.config.Mmap = "Auto",
+    mmap: dengine.config.Mmap = "Auto",
     machines: Mapping[str, Machine | type[Machine] | str] | None = None,
     shared: bool = False,
     count_downtime: bool | None = None,
@@ -97,36 +94,37 @@ def open_store(
     if not shared:
         if health is not None:
             raise ConfigError("health_port requires shared=True, or an Engine")
-        return later.unshared.open_unshared(path, settings, lock_timeout, machines)
-    chosen = (later.config_schema.STRATEGY,) if strategy else ()
+        return dengine.store._unshared.open_unshared(path, settings, lock_timeout, machines)
+    chosen = (dengine.config._schema.STRATEGY,) if strategy else ()
     arguments = settings, not is_member, chosen, machines, health, lock_timeout
-    return cast("Store", later.shared.SharedStore(later.attachment.attachment_for(*arguments)))
+    return cast(
+        "Store",
+        dengine.store._shared.SharedStore(dengine._shared.attachment.attachment_for(*arguments)),
+    )
 
 
 def _settings(
     path: str,
     is_member: bool,
-    strategy: later.config.Strategy | None,
+    strategy: dengine.config.Strategy | None,
     flush_policy: object,
     given: dict[str, object],
     needs_schema: bool,
-) -> later.config.Config:
+) -> dengine.config.Config:
     """Return the configuration of a cluster member's file, or of a single node's directory."""
     if is_member:
-        names = later.config_schema
-        return later.config.load(
+        names = dengine.config._schema
+        return dengine.config.load(
             path, {names.STRATEGY: strategy, names.FLUSH: flush_policy, **given}
         )
     mode = "DiskFirst" if strategy is None else strategy
     has_options = any(each is not None for each in (flush_policy, *given.values()))
     if not (needs_schema or has_options) and mode in ("DiskFirst", "MemFirst"):
-        return cast("later.config.Config", as_section(default_table(store_path(path), mode)))
-    return later.config.single(path, flush_policy=flush_policy, overrides=given, strategy=mode)
+        return cast("dengine.config.Config", as_section(default_table(store_path(path), mode)))
+    return dengine.config.single(path, flush_policy=flush_policy, overrides=given, strategy=mode)
 
 
 def _open_readonly(path: str, lock_timeout: float, needs_node: bool) -> Store:
     if needs_node:
         raise ConfigError("readonly=True cannot be combined with shared=True or health_port")
-    from dengine.store._readonly import ReadOnlyStore
-
-    return ReadOnlyStore(path, lock_timeout)
+    return dengine.store._readonly.ReadOnlyStore(path, lock_timeout)

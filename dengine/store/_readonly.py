@@ -6,6 +6,7 @@ import os
 import time
 from typing import TYPE_CHECKING, NoReturn, Self
 
+import dengine
 from dengine import _later as later
 from dengine._core.calls.store import LocalStore
 from dengine._core.node import downtime, readonly
@@ -89,9 +90,9 @@ def load(path: str, lock_timeout: float) -> Driver:
                 return load_locked(files)
         except LockedError as error:
             if is_first and os.path.exists(os.path.join(path, SOCKET_FILE)):
-                from dengine._shared.attachment import leave  # only a shared store needs it
-
-                leave(path, os.urandom(16))  # a helper outlives users that exit without closing
+                dengine._shared.attachment.leave(
+                    path, os.urandom(16)
+                )  # a helper outlives users that exit without closing
             else:
                 time.sleep(lock_wait.next_delay(error))
             is_first = False

@@ -6,7 +6,7 @@ import os
 from collections.abc import Collection
 from typing import Any
 
-from dengine import _later as later
+import dengine
 from dengine._api._sync import Database
 from dengine._api.backend import RangePart, WatchedKeys
 from dengine._api.docstrings import copy_docstrings
@@ -48,12 +48,12 @@ class SharedStore(SharedBackend, BaseStore):
         self._attachment.check()
 
     def __len__(self) -> int:
-        return self._call("state", convert=later.messages.StoreState._make).keys
+        return self._call("state", convert=dengine._shared.messages.StoreState._make).keys
 
     @property
     def revision(self) -> int:
         """The revision of the latest write."""
-        return self._call("state", convert=later.messages.StoreState._make).revision
+        return self._call("state", convert=dengine._shared.messages.StoreState._make).revision
 
     def _renew(self, ids: Collection[int], timeout: float) -> list[int]:
         return self._call("renew", list(ids), convert=list, timeout=timeout)
@@ -68,16 +68,18 @@ class SharedStore(SharedBackend, BaseStore):
         view = VIEWS[part]
         if found := self._direct_range(of, view._part, consistency, timeout):
             rows, _ = found
-            return view(later.pins.WholeRange(rows))
-        pin = later.pins.RemotePin(self, timeout).take_with_page(of, view._part, consistency)
+            return view(dengine._shared.pins.WholeRange(rows))
+        pin = dengine._shared.pins.RemotePin(self, timeout).take_with_page(
+            of, view._part, consistency
+        )
         if pin.page is not None and pin.page.is_last:
-            return view(later.pins.WholeRange(pin.page.rows))
+            return view(dengine._shared.pins.WholeRange(pin.page.rows))
         return view(PinnedRange(pin, Range(*of)))
 
     def _watch(
         self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None
     ) -> Watch:
-        return later.streams.SharedWatch(self, keys, since, previous, timeout)
+        return dengine._shared.streams.SharedWatch(self, keys, since, previous, timeout)
 
     def snapshot(self) -> str:
         """Write a snapshot and return the path of the file, which `dengine restore` accepts."""

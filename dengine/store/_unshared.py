@@ -11,6 +11,7 @@ from collections.abc import (
 )
 from typing import TYPE_CHECKING, Any, Self
 
+import dengine
 from dengine import _later as later
 from dengine._api._sync import Database
 from dengine._api.backend import MachineCalls, QueuePosition, WatchedKeys
@@ -68,7 +69,7 @@ class Store(LocalStore, BaseStore):
     def __new__(
         cls,
         directory: Directory,
-        settings: later.config.Config | None = None,
+        settings: dengine.config.Config | None = None,
         machines: Mapping[str, Machine] | None = None,
     ) -> Self:
         """Open the store here, because using an instance without a core would crash Python."""
@@ -78,9 +79,7 @@ class Store(LocalStore, BaseStore):
         runner = None
         try:
             if machines is not None:
-                from dengine._machines.sync_runner import ThreadRunner  # lazy: rarely needed
-
-                runner = ThreadRunner(machines)
+                runner = dengine._machines.sync_runner.ThreadRunner(machines)
                 runner.attach(driver)
             else:
                 run_without_machines(driver, settings.cluster.db_root_dir)
@@ -115,7 +114,7 @@ class Store(LocalStore, BaseStore):
     def __init__(
         self,
         directory: Directory,
-        settings: later.config.Config,
+        settings: dengine.config.Config,
         machines: Mapping[str, Machine] | None = None,
     ) -> None:
         """Do nothing: `__new__` has opened the store."""
@@ -172,9 +171,9 @@ class Store(LocalStore, BaseStore):
     def _machine(self, name: str, kind: type[Machine] | None) -> MachineCalls:
         if self._runner is None:
             raise RequestError("this store has no machines; open it with machines={name: object}")
-        from dengine._machines.sync_runner import ThreadCalls
-
-        return MachineProxy.register(ThreadCalls)(self, self._runner, name)
+        return MachineProxy.register(dengine._machines.sync_runner.ThreadCalls)(
+            self, self._runner, name
+        )
 
     # ------------------------------------------------------------------------------- life cycle
     def snapshot(self) -> str:
@@ -257,7 +256,7 @@ copy_docstrings(Database, Store)
 
 def open_unshared(
     path: str,
-    settings: later.config.Config,
+    settings: dengine.config.Config,
     lock_timeout: float | None,
     machines: Mapping[str, Any] | None,
 ) -> Store:

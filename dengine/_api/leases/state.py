@@ -10,12 +10,12 @@ holder always stops first, even after a lost response or a suspend.
 
 from __future__ import annotations
 
-import logging
 import os
 import time
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Generic, TypeVar
 
+from dengine import _later as later
 from dengine._model.arguments import Duration, check_ttl
 from dengine.errors import (
     ClosedError,
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from dengine._api.backend._async import AsyncBackend
     from dengine._api.backend._sync import Backend
 
-log = logging.getLogger("dengine.leases")
+log = later.Logger("dengine.leases")
 L = TypeVar("L", bound="BaseLease")
 Block = Callable[[], object]  # returns a true value until a `with` block has ended
 

@@ -17,7 +17,6 @@ with that same key: whichever of the two comes second is refused.
 from __future__ import annotations
 
 import json
-import logging
 import os
 import re
 import socket
@@ -39,6 +38,7 @@ from inspect import (
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Never, Self, TypeVar
 
+from dengine import _later as later
 from dengine._api.backend import QueuePosition, Writes
 from dengine._api.blocking import resolve, run_blocking
 from dengine._api.leases.state import (
@@ -70,8 +70,11 @@ if TYPE_CHECKING:
     import asyncio
 
     from dengine._api.leases.tasks import AsyncLease, AsyncLeaseBackend
+    from dengine._api.locks import tasks  # noqa: F401
 
-log = logging.getLogger("dengine.locks")
+later.import_on_use(globals())
+
+log = later.Logger("dengine.locks")
 T = TypeVar("T")
 E = TypeVar("E", bound="threading.Event | asyncio.Event")
 
@@ -672,9 +675,7 @@ def call_main(main: Callable[..., T], lock: object) -> T:
     """Call `main`, passing the lock if it has a required parameter or one named lock or lead."""
     options: dict[str, Any] = {}
     if sys.version_info >= (3, 14):  # it would evaluate lazy annotations
-        from annotationlib import Format
-
-        options["annotation_format"] = Format.FORWARDREF
+        options["annotation_format"] = later.annotationlib.Format.FORWARDREF
     try:
         parameters = signature(main, **options).parameters.values()
     except (TypeError, ValueError):  # some built-in functions have no signature

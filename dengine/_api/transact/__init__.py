@@ -21,12 +21,18 @@ from typing import (
     TypeVar,
 )
 
+from dengine import _later as later
 from dengine._model.arguments import Duration, LeaseOrId, as_bytes, is_empty_range
 from dengine._model.outcomes import Operations
 from dengine._model.types import Bytes, Item
 from dengine._system.clock import monotonic
 from dengine._system.fork_hooks import call_after_fork
 from dengine.errors import ConflictError, RequestError, UnavailableError
+
+if TYPE_CHECKING:
+    from dengine._api.transact import _async, _sync  # noqa: F401
+
+later.import_on_use(globals())
 
 RETRY_TIMEOUT_S = 60.0  # default time limit for all retries of one call
 MIN_ATTEMPTS = 5  # before giving up, however short the timeout

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import re
 import sys
 from collections import deque
@@ -24,6 +23,7 @@ from operator import length_hint
 from types import MappingProxyType, NoneType
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypedDict, TypeVar, get_args
 
+from dengine import _later as later
 from dengine._api.blocking import resolve, run_blocking
 from dengine._api.interfaces import AsyncRangeIterator, RangeIterator
 from dengine._api.ranges import USED_UP, Listed, NoSet
@@ -168,7 +168,7 @@ class View(Sealed, Generic[T]):
 
 @lru_cache(1000)
 def warn_once(_key: str, error: str) -> None:
-    logging.getLogger("dengine.mirror").error("a value is left out: %s", error)
+    later.Logger("dengine.mirror").error("a value is left out: %s", error)
 
 
 class TypedBase(View[T], MutableMapping[str, T]):

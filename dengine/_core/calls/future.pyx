@@ -20,7 +20,8 @@ cdef extern from "Python.h":
     PyObject *PyThreadState_GetDict() noexcept          # borrowed, as are its items
     PyObject *PyDict_GetItemWithError(PyObject *, object) except? NULL
 
-cdef object asyncio_module = None
+from dengine import _later as later
+
 cdef object get_running_loop = None
 
 
@@ -40,7 +41,7 @@ cdef object running_loop_marker():
 cdef object running_loop():
     global get_running_loop
     if get_running_loop is None:                # a Store loads this module, but not asyncio
-        from asyncio import get_running_loop
+        get_running_loop = later.asyncio.get_running_loop
     try:
         return get_running_loop()
     except RuntimeError:
@@ -58,7 +59,7 @@ cdef class DoneFuture:
 
     @property
     def __class__(self):
-        return asyncio().Future
+        return later.asyncio.Future
 
     def __await__(self):
         return self                             # an exhausted iterator; see `done_send`
@@ -94,10 +95,10 @@ cdef class DoneFuture:
         return 0
 
     def set_result(self, result, /):
-        raise asyncio().InvalidStateError("invalid state")
+        raise later.asyncio.InvalidStateError("invalid state")
 
     def set_exception(self, exception, /):
-        raise asyncio().InvalidStateError("invalid state")
+        raise later.asyncio.InvalidStateError("invalid state")
 
     def __repr__(self):
         return f"<Future finished result={shortened(self.value)}>"
@@ -149,7 +150,7 @@ cdef class PendingFuture:
 
     @property
     def __class__(self):
-        return asyncio().Future
+        return later.asyncio.Future
 
     def __await__(self):
         return iter(self.get_delegate())        # explicit calls only; `await` uses `pending_send`
@@ -256,14 +257,6 @@ def run_callbacks(list futures):
     except BaseException:                       # this stops the loop, which may be restarted
         futures[i].get_loop().call_soon(run_callbacks, futures[i + 1:])
         raise
-
-
-cdef object asyncio():
-    """Return the module, which the owner of a future has loaded and a Store does not need."""
-    global asyncio_module
-    if asyncio_module is None:
-        import asyncio as asyncio_module
-    return asyncio_module
 
 
 cdef inline bint is_task_wakeup(object callback) noexcept:

@@ -23,6 +23,7 @@ from dengine._core.store.command cimport (DELETE, DELETE_IF, encode_grant, encod
 
 import time
 
+import dengine
 from dengine import _later as later
 from dengine._model.arguments import MAX_KEYS, check_keys
 from dengine._model.outcomes import failure
@@ -266,8 +267,8 @@ cdef bint is_key_list(object keys) noexcept:
 
 
 cdef bytes pack(tuple call):
-    return later.msgpack.encode(call, enc_hook=encode_argument)
+    return later.msgspec.msgpack.encode(call, enc_hook=encode_argument)
 
 
 def encode_argument(value):
-    return later.models.encode_argument(value)
+    return dengine._values.models.encode_argument(value)

@@ -141,8 +141,7 @@ cdef class Link:
         if error != EAGAIN and error != EINTR:
             raise Disconnected
         if wait and uses_gevent():
-            from gevent import select
-
+            select = later.gevent.select
             poller = select.poll()
             poller.register(self.fd, select.POLLOUT if sending else select.POLLIN)
             poller.poll(WAIT_US // 1000)
@@ -192,4 +191,4 @@ cdef class Link:
             raise unpack_error(body)
         if body in (b"\xc2", b"\xc3"):          # closing a store needs no more of MessagePack
             return body == b"\xc3"
-        return later.msgpack.decode(body)
+        return later.msgspec.msgpack.decode(body)

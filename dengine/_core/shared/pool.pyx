@@ -144,7 +144,7 @@ cdef class PinId:
     def __del__(self):
         cdef Pool pool = self.pool
         if pool is not None and pool.usable and not has_forked:
-            pool.notices.append(later.msgpack.encode(("unpin", (self.id,))))
+            pool.notices.append(later.msgspec.msgpack.encode(("unpin", (self.id,))))
             if pool.idle and (<Link>pool.idle[len(pool.idle) - 1]).is_open():
                 pool.release(pool.idle.pop())
             if pool.notices and pool.channels:

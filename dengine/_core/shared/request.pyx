@@ -99,4 +99,4 @@ cdef class Request:
 
 
 cdef inline object unpack(bytes data):
-    return later.msgpack.decode(data)
+    return later.msgspec.msgpack.decode(data)

@@ -13,6 +13,7 @@ from dengine._core.store.tree cimport close_heap, heap_address, heap_file, open_
 
 import os
 
+from dengine import _later as later
 from dengine._system.backend import PORTABLE
 
 if not PORTABLE:
@@ -85,9 +86,7 @@ cdef class NodeTable:
 
 cdef int temporary_file() except -1:
     """Write the zeros, since a store into a hole would raise SIGBUS on a full disk."""
-    from tempfile import TemporaryFile
-
-    with TemporaryFile() as file:
+    with later.tempfile.TemporaryFile() as file:
         file.write(bytes(sizeof(Table)))
         file.flush()
         return os.dup(file.fileno())

@@ -17,7 +17,7 @@ cdef object msgpack = None      # loaded with the first session, which most stor
 cdef class ClientSession:
     def __cinit__(self):
         global msgpack
-        msgpack = later.msgpack
+        msgpack = later.msgspec.msgpack
 
 
 @cython.final
@@ -93,7 +93,7 @@ cdef ClientSessions clients_from(list pieces):
     if not pieces:
         return clients
     try:
-        clients.horizon, rows = later.msgpack.decode(b"".join(pieces))
+        clients.horizon, rows = later.msgspec.msgpack.decode(b"".join(pieces))
         for row in rows:
             s = ClientSession.__new__(ClientSession)
             (id, s.sequence, s.index, s.outcome.status, s.outcome.revision, s.outcome.number,

@@ -8,7 +8,7 @@ from abc import abstractmethod
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING
 
-from dengine import _later as later
+import dengine
 from dengine._api.backend import Writes
 from dengine._api.backend._async import AsyncBackend
 from dengine._api.blocking import resolve
@@ -47,7 +47,7 @@ class AsyncCoreBackend(AsyncBackend):
         def delete(count: int) -> Awaitable[int]:
             return self._commit(writes.clear(prefix, start, end, count), timeout)
 
-        return self._run(later.deletions.delete_in_chunks(delete, limit))
+        return self._run(dengine._api.deletions.delete_in_chunks(delete, limit))
 
     async def _count_without_locks(self, of: RangeArguments) -> int:
         scan = Range(*of).scan(await self._pin())
@@ -55,23 +55,27 @@ class AsyncCoreBackend(AsyncBackend):
 
     def _take(self, key: bytes) -> Awaitable[bytes | None]:
         def watch(revision: int) -> AsyncWatch:
-            return self._watch((key, None, None, None), revision, True, later.takes.EVENT_WAIT_S)
+            return self._watch(
+                (key, None, None, None), revision, True, dengine._api.takes.EVENT_WAIT_S
+            )
 
-        return self._run(later.takes.take(self, key, watch))
+        return self._run(dengine._api.takes.take(self, key, watch))
 
     async def _reader(self, timeout: float | None) -> tuple[AsyncReader, bool]:
-        return later.read_view.AsyncPinReader(
+        return dengine._embedded.read_view.AsyncPinReader(
             await self._pin(consistency="linearizable", timeout=timeout)
         ), True
 
-    async def _read_mirror(self, prefix: bytes, consistency: Consistency) -> later.feeds.State:
+    async def _read_mirror(
+        self, prefix: bytes, consistency: Consistency
+    ) -> dengine._api.feeds.State:
         pin = await self._pin(consistency=consistency)
         scan = pin.scan(prefix)
         items: dict[bytes, bytes] = {}
         while page := await resolve(scan.take(PAGE_ITEMS, PAGE_BYTES)):  # others run between pages
             items.update(page)
             await asyncio.sleep(0)  # async only
-        return later.feeds.State(items, pin.revision)
+        return dengine._api.feeds.State(items, pin.revision)
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch:
         return self._watch((key, None, None, None), since, False, timeout)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from typing import TYPE_CHECKING
 
-from dengine import _later as later
+import dengine
 from dengine._api.backend import Writes
 from dengine._api.backend._sync import Backend
 from dengine._api.interfaces import Batch, Watch
@@ -43,7 +43,7 @@ class CoreBackend(Backend):
         def delete(count: int) -> int:
             return self._commit(writes.clear(prefix, start, end, count), timeout)
 
-        return self._run(later.deletions.delete_in_chunks(delete, limit))
+        return self._run(dengine._api.deletions.delete_in_chunks(delete, limit))
 
     def _count_without_locks(self, of: RangeArguments) -> int:
         scan = Range(*of).scan(self._pin())
@@ -51,22 +51,24 @@ class CoreBackend(Backend):
 
     def _take(self, key: bytes) -> bytes | None:
         def watch(revision: int) -> Watch:
-            return self._watch((key, None, None, None), revision, True, later.takes.EVENT_WAIT_S)
+            return self._watch(
+                (key, None, None, None), revision, True, dengine._api.takes.EVENT_WAIT_S
+            )
 
-        return self._run(later.takes.take(self, key, watch))
+        return self._run(dengine._api.takes.take(self, key, watch))
 
     def _reader(self, timeout: float | None) -> tuple[Reader, bool]:
-        return later.read_view.PinReader(
+        return dengine._embedded.read_view.PinReader(
             self._pin(consistency="linearizable", timeout=timeout)
         ), True
 
-    def _read_mirror(self, prefix: bytes, consistency: Consistency) -> later.feeds.State:
+    def _read_mirror(self, prefix: bytes, consistency: Consistency) -> dengine._api.feeds.State:
         pin = self._pin(consistency=consistency)
         scan = pin.scan(prefix)
         items: dict[bytes, bytes] = {}
         while page := scan.take(PAGE_ITEMS, PAGE_BYTES):  # others run between pages
             items.update(page)
-        return later.feeds.State(items, pin.revision)
+        return dengine._api.feeds.State(items, pin.revision)
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> Watch:
         return self._watch((key, None, None, None), since, False, timeout)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, cast
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+import dengine
 from dengine._core.calls import history
 from dengine._server.application import http_server
 from dengine._server.etcd.deletions import Recorder
@@ -75,9 +76,7 @@ class EtcdPort(Collector):
         self.http.translate = translate_problem
         self.grpc: Server | None = None
         with suppress(ImportError):  # the optional module, or its library, is missing
-            from dengine._server.etcd.grpc import Grpc
-
-            self.grpc = Grpc(
+            self.grpc = dengine._server.etcd.grpc.Grpc(
                 operations,
                 config,
                 max_connections,

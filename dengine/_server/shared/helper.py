@@ -18,11 +18,12 @@ import socket
 import sys
 from contextlib import ExitStack, suppress
 from functools import cached_property
-from importlib import import_module
 from typing import TYPE_CHECKING, NoReturn
 
 import uvloop
 
+import dengine
+from dengine import _later as later
 from dengine._core.calls.engine import EngineBase
 from dengine._model.names import LOG_FILE
 from dengine._model.remote_errors import explainers, pack_error
@@ -102,9 +103,8 @@ class Helper:
 
     async def open(self, stack: ExitStack) -> None:
         if self.config.machines:
-            from dengine._machines.worker import Worker, load_machines  # see `preload`
-
-            worker = Worker(load_machines(self.config.machines))
+            machines = dengine._machines.worker.load_machines(self.config.machines)
+            worker = dengine._machines.worker.Worker(machines)
             stack.callback(worker.close)
             self.runner = worker.runner
         sys.path[:] = [os.path.join(self.options.cwd, each) for each in sys.path]
@@ -150,12 +150,12 @@ class Helper:
             self.options.save_paths(self.files)
         self.admission = create_admission(self.engine, node, config)
         if self.options.health is not None:
-            from dengine._server.health_port import HealthPort  # see `preload`
-
             [port] = await ports.hold(ports.engine_port(config, *self.options.health), one=True)
             ports.ready(stack.enter_context(port))
             host = self.options.health[0]
-            health = HealthPort(node, config, None, self.engine, self.admission, host=host)
+            health = dengine._server.health_port.HealthPort(
+                node, config, None, self.engine, self.admission, host=host
+            )
             stack.callback(health.close)
             await health.listen(port)
         self.server = SharedServer(
@@ -257,16 +257,16 @@ def detach() -> tuple[Options, socket.socket]:
 
 def preload(options: Options) -> None:
     """Load what would otherwise be loaded on first use, perhaps as a user who cannot read it."""
-    import_module("concurrent.futures.thread")
-    import_module("encodings.idna")
+    later.load("concurrent.futures.thread")
+    later.load("encodings.idna")
     if PORTABLE:
-        import_module("tempfile")
+        later.load("tempfile")
     if options.settings["machines"]:
-        import_module("dengine._machines.worker")
-        import_module("dengine._shared.machine_code")
+        later.load("dengine._machines.worker")
+        later.load("dengine._shared.machine_code")
     if options.health is not None:
-        import_module("dengine._server.health_port")
-        import_module("dengine._server.http.page").read_all()
+        later.load("dengine._server.health_port")
+        later.load("dengine._server.http.page").read_all()
 
 
 def drop_root(files: Files, options: Options) -> None:
@@ -289,9 +289,7 @@ def drop_root(files: Files, options: Options) -> None:
 
 def owner_of_new_files(files: Files) -> int | None:
     """Some mounts show a fixed owner for all files, whoever creates them."""
-    from tempfile import NamedTemporaryFile
-
-    with suppress(OSError), NamedTemporaryFile(dir=files.current_path()) as file:
+    with suppress(OSError), later.tempfile.NamedTemporaryFile(dir=files.current_path()) as file:
         return os.stat(file.name).st_uid
     return None
 

@@ -17,6 +17,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
+import dengine
 from dengine._core.calls.engine import EngineBase
 from dengine._core.node.status import term_starts
 from dengine._core.shared.server import Connection
@@ -79,11 +80,10 @@ class SharedServer(ServerState):
             "sources": {} if runner is None else runner.versions.sources,  # 0.10 requires it
         }
         if runner is not None:
-            from dengine._shared.machine_code import code_of  # rarely needed
-
             machines = runner.runner.machines
             self._description["code"] = {
-                name: code_of(type(each)) for name, each in machines.items()
+                name: dengine._shared.machine_code.code_of(type(each))
+                for name, each in machines.items()
             }
         assert node.driver.snapshots.on_snapshot is not None  # set by its Directory
         self._start_snapshot = node.driver.snapshots.on_snapshot

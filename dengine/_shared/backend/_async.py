@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING
 
-from dengine import _later as later
+import dengine
 from dengine._api.backend import QueuePosition
 from dengine._api.interfaces import MachineProxy
 from dengine._core.calls.writes import as_bytes
@@ -29,8 +29,8 @@ class AsyncSharedBackend(SharedHandle, EngineCalls, AsyncCoreBackend):
 
     def _pin(
         self, *, consistency: Consistency | None = None, timeout: float | None = None
-    ) -> Awaitable[later.pins.AsyncRemotePin]:
-        return later.pins.AsyncRemotePin(self, timeout).take(consistency)
+    ) -> Awaitable[dengine._shared.pins.AsyncRemotePin]:
+        return dengine._shared.pins.AsyncRemotePin(self, timeout).take(consistency)
 
     def _item(
         self, key: Bytes, consistency: Consistency | None, timeout: float | None
@@ -53,16 +53,22 @@ class AsyncSharedBackend(SharedHandle, EngineCalls, AsyncCoreBackend):
                 bound, _ = rows[size - 1] if reverse else rows[size]
             return self._finished(Page(rows[:size], revision, bound))
         return self._call(
-            "scan", of, convert=later.messages.page_of, consistency=consistency, timeout=timeout
+            "scan",
+            of,
+            convert=dengine._shared.messages.page_of,
+            consistency=consistency,
+            timeout=timeout,
         )
 
     async def _reader(self, timeout: float | None) -> tuple[AsyncReader, bool]:
-        return later.readers_async.AsyncSharedReader(self, timeout, False), True
+        return dengine._shared.readers._async.AsyncSharedReader(self, timeout, False), True
 
     def _first_reader(self, timeout: float | None) -> Awaitable[tuple[AsyncReader, bool]]:
         if not self._attachment.node.is_mapped:
             return self._reader(timeout)
-        reader = later.readers_async.AsyncSharedReader(self, timeout, self._attachment.has_history)
+        reader = dengine._shared.readers._async.AsyncSharedReader(
+            self, timeout, self._attachment.has_history
+        )
         return self._finished((reader, True))
 
     def _keys_of(self, id: int, timeout: float | None) -> Awaitable[list[bytes]]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dengine import _later as later
+import dengine
 from dengine._api.backend import QueuePosition
 from dengine._api.interfaces import MachineProxy
 from dengine._core.calls.writes import as_bytes
@@ -27,8 +27,8 @@ class SharedBackend(SharedHandle, StoreCalls, CoreBackend):
 
     def _pin(
         self, *, consistency: Consistency | None = None, timeout: float | None = None
-    ) -> later.pins.RemotePin:
-        return later.pins.RemotePin(self, timeout).take(consistency)
+    ) -> dengine._shared.pins.RemotePin:
+        return dengine._shared.pins.RemotePin(self, timeout).take(consistency)
 
     def _item(
         self, key: Bytes, consistency: Consistency | None, timeout: float | None
@@ -51,16 +51,22 @@ class SharedBackend(SharedHandle, StoreCalls, CoreBackend):
                 bound, _ = rows[size - 1] if reverse else rows[size]
             return self._finished(Page(rows[:size], revision, bound))
         return self._call(
-            "scan", of, convert=later.messages.page_of, consistency=consistency, timeout=timeout
+            "scan",
+            of,
+            convert=dengine._shared.messages.page_of,
+            consistency=consistency,
+            timeout=timeout,
         )
 
     def _reader(self, timeout: float | None) -> tuple[Reader, bool]:
-        return later.readers.SharedReader(self, timeout, False), True
+        return dengine._shared.readers._sync.SharedReader(self, timeout, False), True
 
     def _first_reader(self, timeout: float | None) -> tuple[Reader, bool]:
         if not self._attachment.node.is_mapped:
             return self._reader(timeout)
-        reader = later.readers.SharedReader(self, timeout, self._attachment.has_history)
+        reader = dengine._shared.readers._sync.SharedReader(
+            self, timeout, self._attachment.has_history
+        )
         return self._finished((reader, True))
 
     def _keys_of(self, id: int, timeout: float | None) -> list[bytes]:

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from itertools import starmap
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from dengine import _later as later
 from dengine._api.transact import Bounds, KeyValue
 from dengine._core.store.scan import Part
 from dengine._shared.handshake import OPTIONAL_PIN
@@ -13,6 +14,9 @@ from dengine._shared.pins import BaseRemotePin
 
 if TYPE_CHECKING:
     from dengine._core.shared.calls import SharedCalls
+    from dengine._shared.readers import _async, _sync  # noqa: F401
+
+later.import_on_use(globals())
 
 Found = tuple[bytes | None, int, int]  # a value, its mod_revision, and the store's revision
 P = TypeVar("P", bound=BaseRemotePin[Any])

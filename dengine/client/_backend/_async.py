@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Collection, Iterable
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from dengine import _later as later
+import dengine
 from dengine import errors
 from dengine._api._async import AsyncDatabase
 from dengine._api.backend import QueuePosition, RangePart, WatchedKeys, Writes
@@ -79,7 +79,7 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
 
         if timeout is not None:  # it covers the whole call, so the node makes the commits
             return await delete(limit)
-        return await self._run(later.deletions.delete_in_chunks(delete, limit))
+        return await self._run(dengine._api.deletions.delete_in_chunks(delete, limit))
 
     async def _take(self, key: bytes) -> bytes | None:
         """A lost response is common here, so this first makes sure that it can watch the key."""
@@ -88,8 +88,8 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
             state.skip_to(revision)
             return self._open_watch(
                 state,
-                lambda each: self._drive(each, later.takes.EVENT_WAIT_S),
-                later.takes.EVENT_WAIT_S,
+                lambda each: self._drive(each, dengine._api.takes.EVENT_WAIT_S),
+                dengine._api.takes.EVENT_WAIT_S,
             )
 
         with closing(WatchState((key, None, None, None), None, True, self._silence)) as state:
@@ -99,7 +99,7 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
                 raise errors.NotProposedError(f"nothing was changed, because {error}") from None
             if state.stream is None:
                 raise errors.NotProposedError("nothing was changed, because the watch has ended")
-            return await self._run(later.takes.take(self, key, watch))
+            return await self._run(dengine._api.takes.take(self, key, watch))
 
     # -------------------------------------------------------------------------------------- reads
     def _get(
@@ -155,7 +155,7 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
 
     async def _reader(
         self, timeout: float | None
-    ) -> tuple[later.transactions_async.AsyncReader, bool]:
+    ) -> tuple[dengine._api.transact._async.AsyncReader, bool]:
         return AsyncClientReader(self, timeout), False
 
     # ------------------------------------------------------------------------------------ watches
@@ -165,10 +165,12 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
         state = WatchState(keys, since, previous, self._silence)
         return self._open_watch(state, lambda request: self._request(request, None), timeout)
 
-    async def _read_mirror(self, prefix: bytes, consistency: Consistency) -> later.feeds.State:
+    async def _read_mirror(
+        self, prefix: bytes, consistency: Consistency
+    ) -> dengine._api.feeds.State:
         selected = ranges.bounds(prefix, b"", b"", None, False, consistency)
         items, revision = await self._read_all(ranges.items(selected), None)
-        return later.feeds.State(dict(items), revision, self._generation())
+        return dengine._api.feeds.State(dict(items), revision, self._generation())
 
     def _generation(self) -> int:
         return self._endpoints[0].cluster.changes
@@ -215,7 +217,7 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
     def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch:
         """The watch ends with its connection, so it leaves the open one for taking the lock."""
         state = WatchState((key, None, None, None), since, False, self._silence)
-        seconds = max(later.locks.RETRY_DELAY_S, min(self._latency.slow_s, timeout))
+        seconds = max(dengine._api.locks.RETRY_DELAY_S, min(self._latency.slow_s, timeout))
         return self._open_watch(
             state,
             lambda request: self._drive(request._replace(own_connection=True), seconds),
@@ -233,13 +235,13 @@ class AsyncClientReader:
         self._client = client
         self._timeout = timeout
 
-    async def entry(self, key: bytes) -> later.transact.Read | None:
+    async def entry(self, key: bytes) -> dengine._api.transact.Read | None:
         found = await self._client._entry(key, "linearizable", self._timeout)
         return None if found is None else (key, found.value, found.mod_revision)
 
     async def range(
-        self, bounds: later.transact.Bounds, limit: int | None
-    ) -> list[later.transact.KeyValue]:
+        self, bounds: dengine._api.transact.Bounds, limit: int | None
+    ) -> list[dengine._api.transact.KeyValue]:
         selected = ranges.bounds(*bounds, limit, False, "linearizable")
         entries, _ = await self._client._read_all(ranges.entries(selected), self._timeout)
         return entries

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from dengine import _later as later
+import dengine
 from dengine import errors
 from dengine._api._sync import Database
 from dengine._api.backend import QueuePosition, RangePart, WatchedKeys, Writes
@@ -74,7 +74,7 @@ class HttpBackend(BaseClient, Database):
 
         if timeout is not None:  # it covers the whole call, so the node makes the commits
             return delete(limit)
-        return self._run(later.deletions.delete_in_chunks(delete, limit))
+        return self._run(dengine._api.deletions.delete_in_chunks(delete, limit))
 
     def _take(self, key: bytes) -> bytes | None:
         """A lost response is common here, so this first makes sure that it can watch the key."""
@@ -83,8 +83,8 @@ class HttpBackend(BaseClient, Database):
             state.skip_to(revision)
             return self._open_watch(
                 state,
-                lambda each: self._drive(each, later.takes.EVENT_WAIT_S),
-                later.takes.EVENT_WAIT_S,
+                lambda each: self._drive(each, dengine._api.takes.EVENT_WAIT_S),
+                dengine._api.takes.EVENT_WAIT_S,
             )
 
         with closing(WatchState((key, None, None, None), None, True, self._silence)) as state:
@@ -94,7 +94,7 @@ class HttpBackend(BaseClient, Database):
                 raise errors.NotProposedError(f"nothing was changed, because {error}") from None
             if state.stream is None:
                 raise errors.NotProposedError("nothing was changed, because the watch has ended")
-            return self._run(later.takes.take(self, key, watch))
+            return self._run(dengine._api.takes.take(self, key, watch))
 
     # -------------------------------------------------------------------------------------- reads
     def _get(
@@ -148,7 +148,7 @@ class HttpBackend(BaseClient, Database):
     ) -> Page:
         return self._request(ranges.page(ranges.bounds_of(of, consistency)), timeout)
 
-    def _reader(self, timeout: float | None) -> tuple[later.transactions.Reader, bool]:
+    def _reader(self, timeout: float | None) -> tuple[dengine._api.transact._sync.Reader, bool]:
         return ClientReader(self, timeout), False
 
     # ------------------------------------------------------------------------------------ watches
@@ -158,10 +158,10 @@ class HttpBackend(BaseClient, Database):
         state = WatchState(keys, since, previous, self._silence)
         return self._open_watch(state, lambda request: self._request(request, None), timeout)
 
-    def _read_mirror(self, prefix: bytes, consistency: Consistency) -> later.feeds.State:
+    def _read_mirror(self, prefix: bytes, consistency: Consistency) -> dengine._api.feeds.State:
         selected = ranges.bounds(prefix, b"", b"", None, False, consistency)
         items, revision = self._read_all(ranges.items(selected), None)
-        return later.feeds.State(dict(items), revision, self._generation())
+        return dengine._api.feeds.State(dict(items), revision, self._generation())
 
     def _generation(self) -> int:
         return self._endpoints[0].cluster.changes
@@ -208,7 +208,7 @@ class HttpBackend(BaseClient, Database):
     def _watch_key(self, key: bytes, since: int, timeout: float) -> Watch:
         """The watch ends with its connection, so it leaves the open one for taking the lock."""
         state = WatchState((key, None, None, None), since, False, self._silence)
-        seconds = max(later.locks.RETRY_DELAY_S, min(self._latency.slow_s, timeout))
+        seconds = max(dengine._api.locks.RETRY_DELAY_S, min(self._latency.slow_s, timeout))
         return self._open_watch(
             state,
             lambda request: self._drive(request._replace(own_connection=True), seconds),
@@ -226,13 +226,13 @@ class ClientReader:
         self._client = client
         self._timeout = timeout
 
-    def entry(self, key: bytes) -> later.transact.Read | None:
+    def entry(self, key: bytes) -> dengine._api.transact.Read | None:
         found = self._client._entry(key, "linearizable", self._timeout)
         return None if found is None else (key, found.value, found.mod_revision)
 
     def range(
-        self, bounds: later.transact.Bounds, limit: int | None
-    ) -> list[later.transact.KeyValue]:
+        self, bounds: dengine._api.transact.Bounds, limit: int | None
+    ) -> list[dengine._api.transact.KeyValue]:
         selected = ranges.bounds(*bounds, limit, False, "linearizable")
         entries, _ = self._client._read_all(ranges.entries(selected), self._timeout)
         return entries

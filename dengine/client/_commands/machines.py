@@ -7,6 +7,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
+import dengine
+from dengine import _later as later
 from dengine._api.interfaces import MachineProxy
 from dengine._model.arguments import check_consistency
 from dengine._model.names import MSGPACK
@@ -34,9 +36,7 @@ def call(
     def result(response: Response) -> object:
         if method is None:
             return json.loads(response.body)["result"]
-        import msgspec  # lazy: untyped JSON calls do not need it
-
-        return method.received(msgspec.msgpack.decode(response.body)["result"])
+        return method.received(later.msgspec.msgpack.decode(response.body)["result"])
 
     check_consistency(consistency)
     is_query = method is not None and not method.changes
@@ -70,9 +70,7 @@ def call(
 
 
 def encode_msgpack(arguments: object) -> bytes:
-    from dengine._values.models import encode_call
-
-    return encode_call(arguments)
+    return dengine._values.models.encode_call(arguments)
 
 
 class RemoteMachine(MachineProxy):
@@ -83,9 +81,7 @@ class RemoteMachine(MachineProxy):
         self._name = name
         self._methods: dict[str, Method] = {}
         if kind is not None:
-            from dengine._machines.method import methods_of
-
-            self._methods = methods_of(kind)
+            self._methods = dengine._machines.method.methods_of(kind)
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
         if name.startswith("__"):

@@ -6,10 +6,10 @@ from binascii import a2b_base64
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import cache, partial
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
-from dengine import _later as later
+import dengine
 from dengine import errors
 from dengine._model.arguments import RangeArguments, check_consistency, check_range, is_empty_range
 from dengine._model.interrupts import pass_interrupt
@@ -112,10 +112,10 @@ def values(selected: Bounds) -> Request[Rows[bytes]]:
     return _rows(selected, "", lambda rows: [r.value_base64 or r.value.encode() for r in rows])
 
 
-def entries(selected: Bounds) -> Request[Rows[later.transact.KeyValue]]:
-    def convert(rows: list[Row]) -> list[later.transact.KeyValue]:
+def entries(selected: Bounds) -> Request[Rows[dengine._api.transact.KeyValue]]:
+    def convert(rows: list[Row]) -> list[dengine._api.transact.KeyValue]:
         pairs = zip(_pairs(rows), rows, strict=True)
-        return [later.transact.KeyValue(*pair, int(row.revision)) for pair, row in pairs]
+        return [dengine._api.transact.KeyValue(*pair, int(row.revision)) for pair, row in pairs]
 
     return _rows(selected, "", convert)
 
@@ -132,12 +132,9 @@ def _rows(selected: Bounds, more: str, convert: Callable[[list[Row]], list[T]]) 
 
 
 # ------------------------------------------------------------------------------------ responses
-@cache
 def messages() -> Any:
-    """Return the module `messages`, faster than an import statement would."""
-    from dengine.client._commands import messages
-
-    return messages
+    """Return the module `messages`, which loads msgspec."""
+    return dengine.client._commands.messages
 
 
 def _page(response: Response) -> Page:

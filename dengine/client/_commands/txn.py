@@ -11,7 +11,7 @@ from binascii import b2a_base64
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
-from dengine import _later as later
+import dengine
 from dengine._model.arguments import (
     Duration,
     Fence,
@@ -218,7 +218,11 @@ def batch(
         if written := SUCCEEDED.match(response.body):  # its results say nothing more
             return Outcome(True, int(written["revision"]), None)
         found = conditions.result(response)
-        if not found.succeeded and fence is not None and later.locks.number_in(response) == 0:
+        if (
+            not found.succeeded
+            and fence is not None
+            and dengine._api.locks.number_in(response) == 0
+        ):
             raise fence_error(name, token)
         return found
 

@@ -3,8 +3,6 @@
 from importlib.metadata import files
 from pathlib import Path
 
-from dengine._later import MODULES
-
 PACKAGE = Path(__file__).parents[2]
 
 hiddenimports = [
@@ -19,7 +17,6 @@ hiddenimports = [
         )
         for path in PACKAGE.glob(pattern)
     ),
-    *MODULES.values(),
     # tomli is compiled too. Its code is in a module whose name differs from build to build.
     *(file.name.partition(".")[0] for file in files("tomli") or () if "__mypyc" in file.name),
     "asyncio",
