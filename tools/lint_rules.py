@@ -198,6 +198,24 @@ def test_there_is_one_way_to_import_late(path: Path) -> None:
             assert "import_on_use(" in package.read_text(), f"{name} must call import_on_use"
 
 
+PATCHED = re.compile(
+    r"^from time import |^from datetime import .*\bdate(time)?\b|(?:with|,|=|return) open\(",
+    re.MULTILINE,
+)
+
+
+def test_what_tests_patch_comes_from_one_module() -> None:
+    """See dengine/_system/unpatched.py. The command runs in a process of its own."""
+    assert not [
+        f"{name_of(path)}: {found}"
+        for path in SOURCES
+        if path.suffix in (".py", ".pyx")
+        and not module_of(path).startswith(("cli.", "_system.unpatched"))
+        for found in (match[0] for match in PATCHED.finditer(path.read_text()))
+        if "open" not in found or not re.search(r"unpatched import .*\bopen\b", path.read_text())
+    ]
+
+
 def test_every_package_has_a_layer() -> None:
     assert {name.partition(".")[0] for name in MODULES} == set(HEIGHT)
     assert {path.parent.name for path in CORE.rglob("*.pyx")} == {*CORE_LAYERS}

@@ -19,7 +19,7 @@ import time
 import weakref
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC
 from random import Random
 from types import MethodType
 from typing import (
@@ -40,6 +40,7 @@ from dengine._machines.method import (
     Method,
     methods_of,
 )
+from dengine._system.unpatched import datetime
 from dengine.errors import ConfigError
 
 if TYPE_CHECKING:

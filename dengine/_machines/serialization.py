@@ -20,7 +20,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
 from copy import copy as shallow_copy
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
@@ -38,6 +38,7 @@ from dengine import _later as later
 from dengine._digest import blake2b
 from dengine._model.interrupts import ignoring
 from dengine._system.reasons import reason
+from dengine._system.unpatched import DATE_TYPES, date, datetime
 from dengine._values.differences import are_equal
 from dengine._values.records import is_model, is_table
 
@@ -77,8 +78,7 @@ PLAIN = frozenset(
         OrderedDict,
         defaultdict,
         deque,
-        date,
-        datetime,
+        *DATE_TYPES.values(),
         time,
         timedelta,
         timezone,
@@ -130,6 +130,8 @@ def is_plain(kind: object) -> bool:
     if not isinstance(kind, type):
         return False
     if field_names(kind) is not None or is_text(kind) or is_offset(kind):
+        return True
+    if kind in (date, datetime):  # under freezegun, these are its subclasses
         return True
     return kind in PLAIN or issubclass(kind, Enum) or kind.__module__ in PYDANTIC_TYPES
 

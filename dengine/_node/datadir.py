@@ -48,6 +48,7 @@ from dengine._system.fork_hooks import register, registered
 from dengine._system.ownership import SUBDIRECTORIES, chown_tree, owner_of
 from dengine._system.rate_limiter import LogRateLimiter, with_count
 from dengine._system.threads import start_thread
+from dengine._system.unpatched import open
 from dengine.errors import ConfigError, Error, FormatError, LockedError, StorageError, out_of_memory
 
 if TYPE_CHECKING:

@@ -19,6 +19,7 @@ from dengine._model.interrupts import pass_interrupt
 from dengine._model.names import CLOCK_FILE
 from dengine._system.backend import PORTABLE, fsync
 from dengine._system.directories import printable
+from dengine._system.unpatched import open
 
 if TYPE_CHECKING:
     from dengine._core.node.driver import Driver

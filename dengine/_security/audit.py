@@ -22,6 +22,7 @@ from dengine._model.json_fields import json_field
 from dengine._security.audit_writer import PENDING_FILE, AuditWriter, Kind, append, log
 from dengine._system.backend import fsync
 from dengine._system.rate_limiter import LogRateLimiter, with_count
+from dengine._system.unpatched import open
 
 if TYPE_CHECKING:
     from dengine._core.node.driver import Driver

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 from dengine._system import logs, stdio
 from dengine._system.files import FILE_MODE
 from dengine._system.threads import start_thread
+from dengine._system.unpatched import open
 
 if TYPE_CHECKING:
     from collections.abc import Callable

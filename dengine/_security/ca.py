@@ -18,6 +18,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from dengine._security.tls import covers, hosts_of, is_issued_by
 from dengine._system.pem import read_pem
+from dengine._system.unpatched import open
 from dengine.errors import ConfigError
 
 ADVICE = "choose another directory"

@@ -19,6 +19,7 @@ from dengine import _later as later
 from dengine._system.pem import pem_path, read_pem
 from dengine._system.rate_limiter import LogRateLimiter
 from dengine._system.text import MAX_BYTES
+from dengine._system.unpatched import open
 from dengine.config._schema import split_address
 from dengine.errors import ConfigError
 

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from dengine._model.names import ADMIN_TOKEN_FILE
+from dengine._system.unpatched import open
 from dengine.errors import RequestError, StorageError
 
 if TYPE_CHECKING:

@@ -24,6 +24,7 @@ from dengine._model.names import SOCKET_FILE
 from dengine._system.backend import PORTABLE
 from dengine._system.readiness import is_readable
 from dengine._system.unix import address_of
+from dengine._system.unpatched import open
 from dengine.version import VERSION
 
 MAGIC = b"\0dengine"

@@ -15,6 +15,7 @@ from dengine._model.interrupts import ignoring
 from dengine._model.names import HELPER_FILE
 from dengine._system.directories import printable
 from dengine._system.files import Files
+from dengine._system.unpatched import open
 from dengine.errors import ConfigError
 
 log = later.Logger("dengine.shared")

@@ -6,6 +6,8 @@ import os
 import re
 from itertools import accumulate
 
+from dengine._system.unpatched import open
+
 PROC = "/proc"
 # By file system type. Above memory.high the kernel throttles a process almost to a halt.
 LIMITS = {"cgroup": ("memory.limit_in_bytes",), "cgroup2": ("memory.max", "memory.high")}

@@ -21,6 +21,7 @@ from dengine._system.directories import (
     printable,
 )
 from dengine._system.files import UNSUPPORTED, Files
+from dengine._system.unpatched import open
 from dengine.errors import LockedError, StorageError, without_advice
 
 log = later.Logger("dengine.lock")

@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 from dengine._system.backend import PORTABLE, fsync
 from dengine._system.stdio import above_stdio
 from dengine._system.unix import address_of
+from dengine._system.unpatched import open
 
 DIRECTORY_MODE = 0o700
 FILE_MODE = 0o600

@@ -19,6 +19,7 @@ from dengine._system.backend import PORTABLE
 from dengine._system.reasons import traceback_of
 from dengine._system.stdio import write
 from dengine._system.threads import start_thread
+from dengine._system.unpatched import open
 
 TIMEOUT_S = 600.0  # a child that takes longer is killed
 POLL_S = 0.001  # interval between checks whether a child has exited

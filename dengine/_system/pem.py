@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from dengine._system.text import File, decode, read_bytes
+from dengine._system.unpatched import open
 from dengine.errors import ConfigError
 
 BEGIN = r"-----BEGIN [A-Z0-9 ]+-----"

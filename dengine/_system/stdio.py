@@ -9,6 +9,8 @@ import sys
 from contextlib import suppress
 from typing import BinaryIO
 
+from dengine._system.unpatched import open
+
 STANDARD = 3  # descriptors below this are the standard streams
 
 
@@ -27,14 +29,14 @@ def occupy() -> None:
             closed.add(name)
             os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)  # gets the lowest free: fd
         if getattr(sys, name) is None:
-            setattr(sys, name, open(fd, mode, closefd=False))  # noqa: SIM115 - stays open
+            setattr(sys, name, open(fd, mode, closefd=False))
 
 
 def buffer_output() -> None:
     """Make stdout line-buffered under PYTHONUNBUFFERED, where a partial write raises no error."""
     out = sys.stdout
     if isinstance(getattr(out, "buffer", None), io.FileIO):
-        sys.stdout = open(  # noqa: SIM115 - stays open
+        sys.stdout = open(
             out.fileno(), "w", buffering=1, encoding=out.encoding, errors=out.errors, closefd=False
         )
 

@@ -4,6 +4,7 @@ import json
 import os
 import re
 
+from dengine._system.unpatched import open
 from dengine.errors import ConfigError
 
 File = str | os.PathLike[str]

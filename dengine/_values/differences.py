@@ -7,7 +7,6 @@ import pickle
 import re
 import typing
 from collections.abc import Iterator, Mapping
-from datetime import datetime
 from itertools import zip_longest
 from types import UnionType
 from typing import Any, ForwardRef, Literal, TypeVar, Union, get_args, get_origin
@@ -15,6 +14,7 @@ from typing import Any, ForwardRef, Literal, TypeVar, Union, get_args, get_origi
 import msgspec
 
 from dengine._model.interrupts import ignoring, pass_interrupt
+from dengine._system.unpatched import datetime
 from dengine._values import records
 from dengine._values.records import (
     SEQUENCES,

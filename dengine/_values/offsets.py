@@ -9,12 +9,12 @@ and a log would replay differently.
 from __future__ import annotations
 
 import re
-from datetime import datetime
 from typing import Any
 
 import msgspec
 
 from dengine._model.interrupts import ignoring
+from dengine._system.unpatched import DATE_TYPES, datetime
 from dengine._values.records import encode_model, is_model, is_untyped, types_in, within
 
 KEPT = (bytes, bytearray, memoryview, msgspec.msgpack.Ext, msgspec.Raw)
@@ -23,7 +23,7 @@ find_timestamp = re.compile(rb"\xff(?<=[\xd6\xd7\x0c]\xff)").search
 
 
 def may_have_datetimes(kind: object) -> bool:
-    return is_untyped(kind) or datetime in types_in(kind)
+    return is_untyped(kind) or DATE_TYPES["datetime"] in types_in(kind)
 
 
 def has_lost_offsets(written: object, data: bytes, read: object) -> bool:
@@ -43,7 +43,9 @@ def with_offsets(value: object) -> Any:
             return tuple(map(convert, part))
         return part.isoformat() if isinstance(part, datetime) and part.utcoffset() else part
 
-    return convert(as_plain(value, datetime, *filter(is_model, {*map(type, within(value))})))
+    return convert(
+        as_plain(value, DATE_TYPES["datetime"], *filter(is_model, {*map(type, within(value))}))
+    )
 
 
 def for_sending(arguments: Any) -> Any:

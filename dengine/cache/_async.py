@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from time import monotonic, time
 from typing import Any
 
 from dengine._model.arguments import MAX_KEYS, Duration, check_key_list
 from dengine._model.types import public
+from dengine._system.unpatched import monotonic, time
 from dengine.cache._entries import LONG_KEY, deadline_after
 from dengine.cache._layout import HEADER_BYTES, is_live, read_header
 from dengine.cache._memoize import AsyncCacheBase

@@ -14,7 +14,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
 from functools import partial
-from time import monotonic, sleep, time
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
@@ -30,6 +29,7 @@ from dengine._model.arguments import Duration, seconds
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.names import masked
 from dengine._system.reasons import reason
+from dengine._system.unpatched import monotonic, sleep, time
 from dengine._values.codecs import Codec
 from dengine.cache._index import SAMPLE, SPARE_SHARE, Index
 from dengine.cache._layout import (
@@ -338,7 +338,7 @@ class Entries:
         if self.is_async:
             await later.asyncio.sleep(backoff(attempt_s, conflicts))
         else:
-            sleep(backoff(attempt_s, conflicts))  # noqa: ASYNC251 - runs in run_blocking
+            sleep(backoff(attempt_s, conflicts))  # this runs in run_blocking
 
     def add_puts(self, then: list[Operation], key: str, payload: bytes, deadline: float) -> int:
         """Append the operations that write an entry, and return its size."""

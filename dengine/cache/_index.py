@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
-from time import time
 from typing import TYPE_CHECKING
 
 from dengine._api.blocking import resolve
 from dengine._api.latest import latest
 from dengine._api.many import Progress
+from dengine._system.unpatched import time
 from dengine.cache._layout import (
     HEADER,
     HEADER_BYTES,

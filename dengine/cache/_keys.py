@@ -23,7 +23,7 @@ import threading
 import weakref
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from datetime import date, datetime, time, timedelta, tzinfo
+from datetime import time, timedelta, tzinfo
 from decimal import Decimal
 from enum import Enum
 from functools import cached_property, lru_cache, partial
@@ -38,13 +38,14 @@ from dengine import _later as later
 from dengine._digest import blake2b
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._system.reasons import reason
+from dengine._system.unpatched import DATE_TYPES, datetime
 from dengine.cache._entries import digest
 from dengine.errors import ArgumentError
 
 log = later.Logger("dengine.cache")
 PLAIN = frozenset((str, int, float, bool, bytes, type(None)))  # their reprs identify them
 UNBUFFERED = PLAIN - {bytes}
-PRINTABLE = UNBUFFERED | {Decimal, UUID, date, timedelta, type(...)}
+PRINTABLE = UNBUFFERED | {Decimal, UUID, DATE_TYPES["date"], timedelta, type(...)}
 WITHOUT_DATA = {object, type(threading.Lock()), type(threading.RLock())}
 SCRIPTS = ("__main__", "__mp_main__")
 NOTEBOOK = "__main__."  # begins the names of functions that have no file

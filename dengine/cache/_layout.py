@@ -18,7 +18,8 @@ record may outlive an entry that has expired, was overwritten, or was deleted on
 from __future__ import annotations
 
 import struct
-from time import time
+
+from dengine._system.unpatched import time
 
 HEADER = struct.Struct(">d8sc")  # deadline, ID, and a colon, which `has_header` needs
 HEADER_BYTES = HEADER.size

@@ -21,7 +21,6 @@ from contextlib import suppress
 from functools import partial, wraps
 from inspect import iscoroutinefunction, unwrap
 from math import inf
-from time import monotonic
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar, get_origin, get_type_hints
 from zlib import crc32
 
@@ -33,6 +32,7 @@ from dengine._model.arguments import Duration
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._model.names import masked
 from dengine._system.reasons import reason
+from dengine._system.unpatched import monotonic
 from dengine._values.codecs import Codec, codec_of
 from dengine.cache._base import BaseCache
 from dengine.cache._entries import LONG_KEY, deadline_after

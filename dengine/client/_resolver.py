@@ -10,6 +10,8 @@ import socket
 from collections.abc import Iterable
 from contextlib import suppress
 
+from dengine._system.unpatched import open
+
 NSSWITCH_FILE = "/etc/nsswitch.conf"
 HOSTS_FILE = "/etc/hosts"
 DNS_SOURCES = {"dns", "resolve"}

@@ -8,13 +8,13 @@ import struct
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 from weakref import WeakSet, ref
 
 from dengine._api.latest import Linearizable, latest
 from dengine._connect import Url, connect, parse
+from dengine._system.unpatched import monotonic
 from dengine.errors import ClosedError, StorageError
 
 if TYPE_CHECKING:

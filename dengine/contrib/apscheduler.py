@@ -21,7 +21,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -36,6 +36,7 @@ from dengine._connect import Url
 from dengine._model.arguments import Duration
 from dengine._model.interrupts import ignoring_watch_timeout
 from dengine._system.reasons import reason, traceback_of
+from dengine._system.unpatched import datetime
 from dengine.contrib._backend import Backend, segment, sortable
 from dengine.errors import ClosedError, CompactedError, Error, StorageError, UnavailableError
 

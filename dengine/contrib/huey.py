@@ -27,7 +27,6 @@ import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from contextvars import ContextVar
-from datetime import datetime
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
@@ -46,6 +45,7 @@ from dengine._model.interrupts import ignoring_watch_timeout
 from dengine._model.outcomes import Operations
 from dengine._system.fork_hooks import check_fork, register
 from dengine._system.reasons import traceback_of
+from dengine._system.unpatched import datetime
 from dengine.contrib._backend import Backend, segment, sortable
 from dengine.errors import (
     CompactedError,

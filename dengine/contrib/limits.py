@@ -15,7 +15,6 @@ Windows follow the wall clock. TTLs only remove keys that no longer matter.
 from __future__ import annotations
 
 from math import floor
-from time import monotonic, sleep, time
 
 from limits.errors import ConfigurationError
 from limits.storage import MovingWindowSupport, SlidingWindowCounterSupport, Storage
@@ -24,6 +23,7 @@ from limits.storage.base import TimestampedSlidingWindow
 from dengine._api.many import Progress
 from dengine._api.transact import backoff
 from dengine._digest import blake2b
+from dengine._system.unpatched import monotonic, sleep, time
 from dengine.contrib._backend import Backend, segment, unchanged, warn_once
 from dengine.errors import ArgumentError, ConfigError, Error
 

@@ -7,7 +7,6 @@ handled in server.pyx.
 """
 cimport cython
 import re
-from time import time_ns
 from httptools import HttpParserCallbackError, HttpParserError, HttpParserUpgrade, HttpRequestParser
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -31,6 +30,7 @@ from dengine._core.store.txn_builder cimport with_idempotency_key
 
 from dengine._core.store.txn_builder import build_delete, build_put, check_put
 from dengine._model.outcomes import OUTCOMES
+from dengine._system.unpatched import time_ns
 from dengine.errors import RequestError, TooLargeError
 
 cdef enum Deferred:                 # headers that are evaluated when the head is complete

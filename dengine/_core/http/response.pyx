@@ -4,7 +4,6 @@ The status, code and message of each problem come from the table in dengine/_mod
 are pre-rendered at import. When a response is sent is up to server.pyx.
 """
 from http import HTTPStatus
-from time import time
 from wsgiref.handlers import format_date_time
 
 from msgspec.json import encode
@@ -22,6 +21,7 @@ from dengine._core.store.tree cimport item_drop, item_hold
 
 from dengine._core.base.interfaces import Status
 from dengine._model.outcomes import OUTCOMES, Data, names_by_status, sentence
+from dengine._system.unpatched import time
 
 cdef enum:
     INITIAL_BYTES = 1024        # of a buffer; glibc allocates up to this size fastest

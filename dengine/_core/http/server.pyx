@@ -13,7 +13,6 @@ progress, or while its peer is not reading.
 import asyncio
 import logging
 from collections import Counter
-from time import time_ns
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
@@ -42,6 +41,7 @@ from dengine._core.http.response import head_of, title
 from dengine._core.http.tasks import Tasks
 from dengine._model.outcomes import DEADLINE_CAUSE, DEADLINE_PASSED, LIMIT_CODES, OUTCOMES
 from dengine._system.backend import PORTABLE
+from dengine._system.unpatched import time_ns
 
 cdef extern from "<sys/ioctl.h>" nogil:
     int ioctl(int fd, unsigned long request, int *value)

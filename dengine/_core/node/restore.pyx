@@ -4,7 +4,7 @@ A new directory holds a new single-node cluster. `meta` is written last, because
 valid once that file exists.
 """
 from os import fsencode
-from time import time_ns
+from dengine._system.unpatched import time_ns
 
 from libc.string cimport memset
 

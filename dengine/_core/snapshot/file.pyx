@@ -26,6 +26,7 @@ from dengine._core.snapshot.leases cimport leases_encode, leases_load
 from dengine._core.store.idempotency cimport CachedResult
 from dengine._core.store.tree cimport tree_drop, tree_hold, tree_seek
 
+from dengine._system.unpatched import open
 from dengine.errors import CorruptionError, FormatError, InvariantError, StorageError
 
 cdef enum:

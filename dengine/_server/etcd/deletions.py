@@ -23,6 +23,7 @@ from dengine._model.names import DELETIONS_FILE
 from dengine._server.etcd.native import (
     history_base,
 )
+from dengine._system.unpatched import open
 from dengine.errors import Error
 
 if TYPE_CHECKING:

@@ -15,7 +15,6 @@ import hmac
 from collections.abc import Callable
 from functools import partial
 from inspect import isawaitable
-from time import monotonic
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
@@ -46,6 +45,7 @@ from dengine._server.http.handler import (
 )
 from dengine._server.http.respond import respond
 from dengine._server.http.txn import is_eventual_txn
+from dengine._system.unpatched import monotonic
 from dengine.errors import AccessError, Error
 
 if TYPE_CHECKING:

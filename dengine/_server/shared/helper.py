@@ -44,6 +44,7 @@ from dengine._system.directories import printable, unshareable
 from dengine._system.files import Files
 from dengine._system.fork import close_other_descriptors
 from dengine._system.limits import inherited_limits
+from dengine._system.unpatched import open
 from dengine.config._load import from_table
 from dengine.errors import ClosedError, Error, LockedError, StorageError
 
