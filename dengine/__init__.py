@@ -11,6 +11,7 @@ Exports are imported on first use, so a program that only uses a client never lo
 from typing import TYPE_CHECKING
 
 from dengine import _later, errors
+from dengine._system import exit_hooks as _exit_hooks  # noqa: F401 - see its docstring
 from dengine._system import unpatched as _unpatched  # noqa: F401 - likewise
 from dengine.version import VERSION
 

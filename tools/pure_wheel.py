@@ -23,8 +23,8 @@ INCLUDED = re.compile(
     | (_api | _model | _values | cache | client)/.* | contrib/\w+
     | _machines/(__init__ | base | method | serialization | shapes | sources)
     | _security/(__init__ | tokens)
-    | _system/(__init__ | backend | clock | fork_hooks | hosts | readiness | stdio | text | threads
-               | tls_errors | unix)
+    | _system/(__init__ | addresses | backend | clock | exit_hooks | fork_hooks | hosts | pem
+               | readiness | reasons | stdio | text | threads | tls_errors | unix | unpatched)
     | cli/(__init__ | admin | arguments | attach | credentials | output | progress
            | clusters | endpoints | exporting | importing
            | kv | lease | listing | lock | member | snapshot | status | token | transfer | watch)

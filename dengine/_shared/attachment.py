@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import json
 import os
+import sys
 import threading
 import time
 import weakref
@@ -30,7 +31,7 @@ from dengine._shared.options import Options, check_agreement, options_of, requir
 from dengine._system.clock import monotonic
 from dengine._system.directories import make_dirs_durably, printable, unshareable, unusable
 from dengine._system.dirlock import LockTimeout, own_lock_error
-from dengine._system.exit_hooks import after_exit_handlers
+from dengine._system.exit_hooks import after_exit_handlers, load_for_destructors
 from dengine._system.fork_hooks import check_fork, register, registered
 from dengine._system.limits import inherited_limits
 from dengine._system.stdio import hold
@@ -104,6 +105,7 @@ class Attachment(Pool):
         self.inherited = b"", 0  # `process` and its applied index, at the fork of this process
         self.term: int | None = None  # of that process, if it cannot get peers and thus keeps it
         self.has_lost_writes = False
+        self.was_open_at_exit = False
         # By machine, the hashes of its code in the node and in the first node; see machine_code.py.
         self.code: dict[str, dict[str, str]] = {}
         self.first_code = self.code
@@ -143,6 +145,12 @@ class Attachment(Pool):
     def has_history(self) -> bool:
         """Whether the node can rebuild a pin of a recent revision."""
         return bool(self.options.settings["watch"]["history_bytes"] >= 1 << 20)
+
+    def reopen(self) -> bool:
+        """Become usable again for a destructor, if it was the exit that closed this handle."""
+        if self.was_open_at_exit and sys.is_finalizing():
+            self.usable = True
+        return self.usable
 
     def closed_error(self) -> ClosedError:
         return ClosedError(self.closed)
@@ -520,8 +528,12 @@ def in_thread(
 
 
 def _at_exit() -> None:
-    for attachment in registered(Attachment):
+    attachments = [each for each in registered(Attachment) if each.usable]
+    for attachment in attachments:
+        attachment.was_open_at_exit = True
         attachment.close()
+    if attachments:
+        load_for_destructors("dengine._embedded", "dengine._shared", "dengine.store")
 
 
 after_exit_handlers(_at_exit)

@@ -36,6 +36,7 @@ HELPER = "dengine._server.helper"
 REPORT = b"\0report\0"
 PID = b"\0pid %b\n"
 ANY_PID = PID % rb"(\d+)"
+SEARCH_PATH = sys.path  # which is None by the time that destructors run at exit
 REAP_S = 0.2  # between checks whether a helper that this process adopted has exited
 CLAIM_S = 2  # how long one process may take to start a helper before another one tries too
 _claims: set[tuple[str, int]] = set()  # of this process, whose threads lockf does not tell apart
@@ -187,7 +188,8 @@ def standard_first(path: list[str]) -> list[str]:
 def spawn(directory: str, channel: int) -> int:
     """Run the helper without fork(), which is unsafe or slow in many applications."""
     python = interpreter()
-    path = os.pathsep.join(standard_first([each for each in sys.path if isinstance(each, str)]))
+    search_path = sys.path or SEARCH_PATH
+    path = os.pathsep.join(standard_first([each for each in search_path if isinstance(each, str)]))
     try:
         return os.posix_spawn(
             python,

@@ -15,6 +15,20 @@ def start_thread(thread: threading.Thread) -> None:
     thread.start()
 
 
+def start_unless_exiting(thread: threading.Thread) -> bool:
+    """Like `start_thread`, but return False if Python starts no more threads, since it is exiting.
+
+    That is so in destructors at exit, and with Python 3.12 already in `atexit` handlers.
+    """
+    try:
+        start_thread(thread)
+    except RuntimeError:
+        if threading.main_thread().is_alive() and not sys.is_finalizing():
+            raise
+        return False
+    return True
+
+
 def require_thread_memory() -> None:
     """Raise RuntimeError unless it is safe to start a thread.
 

@@ -17,6 +17,7 @@ from dengine._model.arguments import (
 from dengine._model.interrupts import watch_timeout
 from dengine._model.types import Event
 from dengine._system.clock import monotonic
+from dengine._system.exit_hooks import after_exit_handlers, load_for_destructors
 from dengine._system.fork_hooks import call_after_fork
 from dengine.client import _tracing
 from dengine.client._auth import File, load_credentials
@@ -190,4 +191,10 @@ def _after_fork() -> None:
         client._after_fork()
 
 
+def _at_exit() -> None:
+    if _clients:
+        load_for_destructors("dengine.client")
+
+
 call_after_fork(_after_fork)
+after_exit_handlers(_at_exit)

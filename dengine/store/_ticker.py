@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from dengine import _later as later
 from dengine._core.calls.leases import is_expiring
-from dengine._system.threads import start_thread
+from dengine._system.threads import start_unless_exiting
 
 if TYPE_CHECKING:
     from dengine._core.calls.store import LocalStore
@@ -36,11 +36,10 @@ class Ticker:
     def start(self) -> bool:
         """Return False on failure. The next write then expires keys and tries again."""
         try:
-            start_thread(self._thread)
+            return start_unless_exiting(self._thread)
         except RuntimeError as error:
             log.warning("cannot start the expiry thread, so keys expire only on writes: %s", error)
             return False
-        return True
 
     def end(self) -> None:
         """Stop the thread and wait for it to exit."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 import time
 import weakref
 from collections.abc import (
@@ -28,7 +29,7 @@ from dengine._node.datadir import Directory, setup_of
 from dengine._node.no_machines import run_without_machines
 from dengine._node.snapshot_request import SnapshotRequest, newest_snapshot
 from dengine._system.dirlock import LockTimeout
-from dengine._system.exit_hooks import after_exit_handlers
+from dengine._system.exit_hooks import after_exit_handlers, load_for_destructors
 from dengine._system.fork_hooks import check_fork, register
 from dengine.errors import (
     Error,
@@ -61,6 +62,8 @@ class Store(LocalStore, BaseStore):
 
     _directory: Directory
     _closed = True  # also until it has opened
+    _was_open_at_exit = False
+    _settings: dengine.config.Config
     _pid: int
     _waits_for_nodes = False  # so a lock's timeout need not limit its requests
     _ticker: Ticker | None  # the most recently started ticker
@@ -75,6 +78,13 @@ class Store(LocalStore, BaseStore):
         """Open the store here, because using an instance without a core would crash Python."""
         if settings is None:
             raise TypeError("use dengine.open(directory) to create a Store")
+        self = super().__new__(cls)
+        self._settings = settings
+        self._start(directory, machines)
+        return self
+
+    def _start(self, directory: Directory, machines: Mapping[str, Machine] | None) -> None:
+        settings = self._settings
         driver = directory.open_driver(setup_of(settings, from_directory=True))
         runner = None
         try:
@@ -84,7 +94,6 @@ class Store(LocalStore, BaseStore):
             else:
                 run_without_machines(driver, settings.cluster.db_root_dir)
             control.start(driver, -1)
-            self = super().__new__(cls)
             self._ticker = None
             self._directory = directory
             LocalStore.__init__(self, driver)
@@ -109,7 +118,6 @@ class Store(LocalStore, BaseStore):
         self._closed = False
         _open.add(self)
         self._ensure_ticker()
-        return self
 
     def __init__(
         self,
@@ -232,6 +240,21 @@ class Store(LocalStore, BaseStore):
         self._directory.downtime.update(self._driver)
         self._directory.close()
 
+    def _reopen(self) -> bool:
+        """Open the store again for a destructor, if it was the exit that closed it.
+
+        Python runs destructors in no particular order, so the store cannot wait for the last one.
+        """
+        if not (self._was_open_at_exit and self._closed and sys.is_finalizing()):
+            return False
+        directory = lock_directory(self._directory.path, self._settings, None)
+        try:
+            self._start(directory, None)
+        except BaseException:
+            directory.close()
+            raise
+        return True
+
     def _after_fork(self) -> None:
         if self._closed and self not in _open:
             return
@@ -260,15 +283,7 @@ def open_unshared(
     lock_timeout: float | None,
     machines: Mapping[str, Any] | None,
 ) -> Store:
-    if lock_timeout is None:
-        lock_timeout = settings.cluster.lock_timeout_ms / 1000
-    lock_wait = LockTimeout(lock_timeout)
-    while True:
-        try:
-            opened = Directory(path)
-            break
-        except LockedError as error:
-            time.sleep(lock_wait.next_delay(error))
+    opened = lock_directory(path, settings, lock_timeout)
     try:
         return Store(opened, settings, machines)
     except BaseException:
@@ -276,10 +291,23 @@ def open_unshared(
         raise
 
 
+def lock_directory(path: str, settings: dengine.config.Config, timeout: float | None) -> Directory:
+    lock_wait = LockTimeout(settings.cluster.lock_timeout_ms / 1000 if timeout is None else timeout)
+    while True:
+        try:
+            return Directory(path)
+        except LockedError as error:
+            time.sleep(lock_wait.next_delay(error))
+
+
 def _at_exit() -> None:
-    for store in list(_open):
+    stores = list(_open)
+    for store in stores:
+        store._was_open_at_exit = store._runner is None  # state machines would need a thread
         with contextlib.suppress(Error):  # acknowledged writes do not depend on a clean close
             store.close()
+    if stores:
+        load_for_destructors("dengine._embedded", "dengine.store")
 
 
 after_exit_handlers(_at_exit)

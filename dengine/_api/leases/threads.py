@@ -30,7 +30,7 @@ from dengine._api.leases.state import (
 from dengine._model.arguments import Duration
 from dengine._model.types import public
 from dengine._system.fork_hooks import check_fork, register
-from dengine._system.threads import start_thread
+from dengine._system.threads import start_unless_exiting
 from dengine.errors import (
     Error,
 )
@@ -182,12 +182,12 @@ class Renewer:
         if (inbox := self._inbox) is not None:
             inbox.put(None)
         else:
-            self._start(self._run)
+            self._start(self._run)  # if that is too late at exit, the lease lasts for its TTL
 
-    def _start(self, target: Callable[..., None], *args: object) -> None:
+    def _start(self, target: Callable[..., None], *args: object) -> bool:
         thread = threading.Thread(target=target, args=args, name="dengine-leases", daemon=True)
         self._threads = [*filter(threading.Thread.is_alive, self._threads), thread]
-        start_thread(thread)
+        return start_unless_exiting(thread)
 
     def join(self) -> None:
         """Wait for the threads to exit, unless there are still leases to renew."""
@@ -225,10 +225,10 @@ class Renewer:
             run_blocking(retry_release(self.renewals))
             return
         sent, timeout = self.renewals.begin(due)
-        try:
-            self._start(self._renew, due, sent, timeout)
-        except RuntimeError:  # the process has too many threads, or is exiting
-            self._renew(due, sent, timeout)
+        with contextlib.suppress(RuntimeError):  # the process has too many threads
+            if self._start(self._renew, due, sent, timeout):
+                return
+        self._renew(due, sent, timeout)
 
     def _renew(self, due: dict[int, Lease], sent: float, timeout: float) -> None:
         run_blocking(send_renewal(self.renewals, due, sent, timeout))

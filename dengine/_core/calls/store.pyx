@@ -266,6 +266,10 @@ cdef class LocalStore(WriteCalls):
         """Hook: start a thread that calls `_tick` every 100 ms, and return whether that worked."""
         return False
 
+    def _reopen(self) -> bool:
+        """Hook: make a closed store usable again, and return whether that was done."""
+        return False
+
     def _check_files(self) -> float:
         """Hook: look for missing files if that is due. Return the seconds until it is due again."""
         return 3600.0
@@ -477,5 +481,6 @@ cdef inline Call next_call(LocalStore store):
 cdef inline int check_usable(LocalStore store) except -1:
     check_fork()
     if unlikely(not store.usable or store.core.failed is not None or store.core.kv.torn):
-        store.raise_unusable()
+        if not store._reopen():
+            store.raise_unusable()
     return 0

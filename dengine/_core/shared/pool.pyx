@@ -39,7 +39,7 @@ cdef class Pool:
 
     cdef int check_usable(self) except -1:
         check_fork()
-        if unlikely(not self.usable):
+        if unlikely(not self.usable) and not self.reopen():
             raise self.closed_error()
         return 0
 
