@@ -1,0 +1,1 @@
+"""Each feature of each class, as the first call of a process in awkward situations."""
