@@ -333,7 +333,7 @@ def test_invalid_changes_are_rejected(make, what, node, why):
     c = make(3, spare=1)
     if c.leader() == 1:
         c.ask_hand_over(1)
-        assert c.run_until(lambda: c.leader() not in (1, -1), 5 * SECOND)
+        assert c.run_until(lambda: c.leader() not in (1, -1) and c.settled(), 5 * SECOND)
     before = c.members(c.leader())
     with pytest.raises(RequestError, match=why):
         c.ask_change(c.leader(), what, node)
@@ -492,7 +492,7 @@ def test_lagging_member_cannot_evict_a_member(make, config, obeyed):
             HELLO,
             0,
             CLUSTER_VERSION,
-            struct.pack("<HQQQQQQQQ", 1, other.cluster, 2, other.incarnation, 1, 9, 1_000, 1, 1),
+            struct.pack("<HQQQQQQQQ", 1, other.cluster, 2, other.incarnation, 1, 9, 10**6, 1, 1),
         )
     )
     assert peer.up

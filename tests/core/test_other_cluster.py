@@ -13,7 +13,7 @@ from tests.campaigns.sim.neighbor import Neighbors
 from tests.campaigns.sim.views import build_frame
 
 SECOND = 1_000_000
-HELLO, FORWARD, REFUSED, READ, GRANTED, BYE, NAMED = 1, 7, 8, 9, 10, 12, 17
+HELLO, FORWARD, REFUSED, READ, GRANTED, PING, BYE, NAMED = 1, 7, 8, 9, 10, 11, 12, 17
 REMOVED = 2
 LINEARIZABLE = 0
 
@@ -44,7 +44,7 @@ def frames(data):
 
 
 def kinds(end):
-    return {frame[8] for frame in frames(end.sent)}
+    return {frame[8] for frame in frames(end.sent)} - {PING}
 
 
 def meet(pair, ours, theirs):

@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 
 import dengine
+from tests.campaigns.operations.slips.site import ALL, Site
+from tests.released import versions
 from tests.support.cluster import Cluster, eventually
 from tests.support.engines import WAIT_S
 from tests.support.requirements import needs_program
@@ -108,6 +110,82 @@ def test_member_on_an_older_copy_loses_no_write(tmp_path):
         assert cluster.get(3, "key", "linearizable").status == 503
         cluster.start(1)
         assert cluster.get(cluster.wait_leader(), "key", "linearizable").json == {"value": "value"}
+
+
+def overwrite(site: Site, i: int, copy: Path) -> None:
+    """Put a copy back in place, so that `meta` remains the same file."""
+    site.down(i)
+    shutil.rmtree(site.data(i) / "log")
+    shutil.copytree(copy, site.data(i), dirs_exist_ok=True)
+
+
+def wait_for_starts(site: Site, witness: int, i: int, after: int = 0) -> int:
+    """Wait until the witness knows that node i has saved a start above `after`, and return that."""
+
+    def known() -> int:
+        start = (site.health(witness) or {}).get("starts", {}).get(str(i), 0)
+        return start if start > after + 1000 else 0
+
+    return eventually(f"node {witness} knows the start of node {i}", known, WAIT_S)
+
+
+def test_restarted_peer_refuses_a_copy_that_was_written_in_place(tmp_path):
+    with Site(tmp_path) as site:
+        site.form()
+        first = wait_for_starts(site, 3, 2)
+        copy = site.old_copy(2)
+        wait_for_starts(site, 3, 2, first)
+        site.lead(1)
+        site.write(3)  # its log is written after the start is saved
+        site.down(3)
+        site.write(1)
+        site.down(1)
+        overwrite(site, 2, copy)
+        for _ in range(3):  # while no peer responds
+            site.start(2)
+            site.kill(2)
+        site.up(2, 3)
+        site.is_refused(2, "an outdated copy")
+        site.down(2)
+        site.up(1)
+        site.write(1)
+        site.rejoin(2)
+        site.up(2)
+        site.verify()
+
+
+def test_restarts_and_copies_of_all_members_raise_no_alarm(tmp_path):
+    with Site(tmp_path) as site:
+        site.form()
+        site.down(*ALL)
+        copies, written = {i: site.copy(i) for i in ALL}, list(site.written)
+        site.form()
+        for i in ALL:
+            site.down(i)
+            site.up(i)
+            site.write(i)
+        for put_back in overwrite, Site.put_back:
+            site.down(*ALL)
+            for i, copy in copies.items():
+                put_back(site, i, copy)
+            site.written = list(written)
+            site.up(*ALL)
+            site.verify()
+
+
+@pytest.mark.released(versions.PREVIOUS)
+def test_no_alarm_when_nodes_go_to_the_previous_release_and_back(tmp_path):
+    with Site(tmp_path) as site:
+        site.form()
+        for tree in versions.OLD, versions.THIS:
+            for i in ALL:
+                site.down(i)
+                site.trees[i] = tree
+                site.up(i)
+                site.wait_connected(i)
+                site.write(i)
+                assert not site.exits
+        site.verify()
 
 
 def test_moved_cluster_serves_once_all_its_nodes_run(tmp_path):

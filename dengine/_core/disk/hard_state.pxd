@@ -18,6 +18,11 @@
 # A copy of the file may be older than the node's last run, so a member of a cluster that finds one
 # starts as recovering too. A copy is recognized by the inode number and birth time of the file. The
 # number alone is reused, and the device changes between boots.
+#
+# Peers notice a copy from before a start that they have seen, on any file system. A run tells them
+# the sequence of its first save, they keep it in their own `meta`, and any other run must have a
+# higher one. A copy would get there by restarting while no peer responds. So a run that has met a
+# peer skips START_GAP sequences, saves that, and then tells its peers the last one that it skipped.
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS, PAGE, Io
@@ -47,6 +52,8 @@ cdef enum:
     EXTENSION_AT = 256          # offset of SlotExtension in the slot, within its first sector
     REFUSAL_AT = 272            # offset of Refusal, right behind it
     FILE_ID_AT = 416            # offset of Meta.file_id. Releases before 0.10 write it as zero
+    PEER_STARTS_AT = 512        # offset of PeerStarts. Releases before 0.11 write it as zero
+    START_GAP = 1024            # far below the margin that `dengine rejoin` adds to a sequence
 
 cdef packed struct SlotExtension:
     # Optional fields. Released versions ignore them when reading format 1 and write them as zero.
@@ -61,6 +68,17 @@ cdef packed struct Refusal:
     uint32_t is_restored        # 1: it has not served with a configuration since its restore
     uint64_t witness            # a node that knew a later state of this directory, or 0
     uint64_t rivals[MAX_MEMBERS]    # peers that ran another cluster when this one was restored
+
+cdef packed struct Start:       # one run of a data directory; see Hello
+    uint64_t incarnation        # 0: unused
+    uint64_t number             # a later run has a higher one
+    uint64_t nonce
+
+cdef packed struct PeerStarts:
+    # The latest known start of each peer. It lies within the slot's second sector, so a torn save
+    # leaves the old starts or the new ones, and both are true.
+    uint64_t crc                # of the remaining fields
+    Start starts[MAX_MEMBERS]
 
 cdef enum SlotFault:
     SLOT_DAMAGED = 1
@@ -83,6 +101,10 @@ cdef class Meta:
     cdef readonly str recovery_reason   # why this run started as recovering, or None
     cdef bint read_only                 # set before `open`: do not repair a bad slot
     cdef uint64_t start                 # sequence of this run's first save; 0: not yet
+    cdef PeerStarts peers
+    cdef uint64_t skipped_to            # the last sequence that this run has skipped; 0: none yet
+    cdef bint is_skip_saved             # in both slots, so peers may be told
+    cdef bint is_unsaved                # `peers` or `skipped_to` has changed since the last save
     cdef HardState hard                                 # for the flusher
     cdef bytes path
     cdef bytes marker                                   # owns hard.marker
@@ -106,6 +128,8 @@ cdef class Meta:
     cdef int save_now(self) except -1
     cdef object outdated_error(self, uint64_t witness)
     cdef int close(self) except -1
+    # Return the latest known start of a peer's directory, or zeros.
+    cdef Start latest_start(self, uint64_t incarnation) noexcept
 
     # private
     cdef int set_mount(self, uint64_t mount) except -1

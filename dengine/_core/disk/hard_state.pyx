@@ -63,6 +63,10 @@ cdef Refusal refusal_in(const char *page) noexcept nogil:
     return refusal
 
 
+cdef uint32_t peers_crc(const PeerStarts *peers) noexcept nogil:
+    return crc32c(peers.starts, sizeof(peers.starts), 0)
+
+
 cdef list rivals_in(const Refusal *refusal):
     cdef int i
     return [refusal.rivals[i] for i in range(MAX_MEMBERS) if refusal.rivals[i]]
@@ -110,6 +114,9 @@ cdef class Meta:
             memset(&self.extension, 0, sizeof(SlotExtension))
         self.refusal = refusal_in(pages + best * PAGE)
         memcpy(&self.file_id, pages + best * PAGE + FILE_ID_AT, sizeof(self.file_id))
+        memcpy(&self.peers, pages + best * PAGE + PEER_STARTS_AT, sizeof(PeerStarts))
+        if self.peers.crc != peers_crc(&self.peers):
+            memset(&self.peers, 0, sizeof(PeerStarts))
         if not self.read_only and (
                 faults[1 - best] or slots[1 - best].sequence != self.state.sequence):
             self.write(pages + best * PAGE, 1 - best)       # a save must start from two valid slots
@@ -240,7 +247,7 @@ cdef class Meta:
 
     cdef int end(self, uint64_t known) except -1:
         cdef bint recovering = self.state.recovering
-        if not self.state.dirty and known <= self.state.known:
+        if not self.state.dirty and known <= self.state.known and not self.is_unsaved:
             return 0
         self.state.dirty = 0
         self.state.known = max(known, self.state.known)
@@ -266,8 +273,19 @@ cdef class Meta:
         if self.refusal.is_restored or self.refusal.witness or self.refusal.rivals[0]:
             self.refusal.crc = refusal_crc(&self.refusal)
             memcpy(page + REFUSAL_AT, &self.refusal, sizeof(Refusal))
+        if self.peers.starts[0].incarnation:
+            self.peers.crc = peers_crc(&self.peers)
+            memcpy(page + PEER_STARTS_AT, &self.peers, sizeof(PeerStarts))
+        self.is_unsaved = False
         slot_seal(page)
         return page
+
+    cdef Start latest_start(self, uint64_t incarnation) noexcept:
+        cdef int i
+        for i in range(MAX_MEMBERS):
+            if self.peers.starts[i].incarnation == incarnation:
+                return self.peers.starts[i]
+        return Start(0, 0, 0)
 
     cdef int save_now(self) except -1:
         cdef char *page = self.page(self.state.term, self.state.vote)

@@ -22,18 +22,12 @@ from dengine._core.store.state cimport ReplicatedState
 from dengine._core.store.watchers cimport Watchers
 from dengine._core.store.writes cimport Writes
 
-ctypedef struct Start:          # one run of a data directory; see Hello
-    uint64_t incarnation
-    uint64_t number
-    uint64_t nonce
-
 ctypedef struct Contact:        # a peer's connection state and handshake fields, by slot
     bint up
     uint64_t incarnation
     uint64_t last               # its last index at the handshake; 0: empty log
     uint64_t start              # identifies the run of its data directory; see Hello
     uint64_t nonce              # identifies its process
-    Start displaced             # the member's latest, if another directory has taken its slot
     uint64_t config             # index of the latest configuration that it claims to be in
     bint knows_this_node        # see Membership.knows
     bint removal_sent           # it has been notified of its removal
@@ -107,5 +101,7 @@ cdef class Core:
     # A node of another cluster can have the same id, and take the slot while the leader is away.
     cdef bint is_leader_link(self, int slot) noexcept
     cdef int leader_slot(self) noexcept                         # -1: no connection to a leader
-    # Return the latest start of this directory that the slot has seen, or zeros.
-    cdef Start latest_start(self, int slot, uint64_t incarnation) noexcept
+    # Record that later runs of the connected peer's directory start above `number`.
+    cdef void remember_start(self, int slot, uint64_t number) noexcept
+    # Tell the peer, if it is connected, the same about this node; see hard_state.pxd.
+    cdef int send_skip(self, int slot) except -1

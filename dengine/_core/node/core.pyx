@@ -4,10 +4,11 @@ from libc.stdint cimport int64_t
 from dengine._core.base.interfaces cimport (EVENTUAL, LEASE, LINEARIZABLE, NOT_PROPOSED, NO_SPACE,
                                             OVERLOADED, UNAVAILABLE, UNKNOWN, unlikely)
 from dengine._core.base.native cimport store_release
-from dengine._core.raft.members cimport slot_in
+from dengine._core.disk.hard_state cimport Start
+from dengine._core.raft.members cimport index_of, slot_in
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.quorum cimport slot_of
-from dengine._core.raft.wire cimport Outbox
+from dengine._core.raft.wire cimport FRAME_PING, Outbox
 from dengine._core.store.clock cimport TICK_US, Clock
 from dengine._core.store.leases cimport Leases, next_deadline_ms
 from dengine._core.store.published cimport Roots, end_write
@@ -123,11 +124,20 @@ cdef class Core:
     cdef int slot_by_id(self, uint64_t node) noexcept:
         return slot_in(&self.members, node)
 
-    cdef Start latest_start(self, int slot, uint64_t incarnation) noexcept:
+    cdef void remember_start(self, int slot, uint64_t number) noexcept:
         cdef const Contact *peer = &self.contacts[slot]
-        if peer.incarnation == incarnation:
-            return Start(incarnation, peer.start, peer.nonce)
-        return peer.displaced if peer.displaced.incarnation == incarnation else Start(0, 0, 0)
+        cdef Start *place = place_for(self, peer.incarnation)
+        if place != NULL and (place.incarnation != peer.incarnation or place.number < number):
+            place[0] = Start(peer.incarnation, number, peer.nonce)
+            self.meta.is_unsaved = True
+
+    cdef int send_skip(self, int slot) except -1:
+        cdef Outbox box = <Outbox>self.boxes[slot]
+        if not (self.meta.is_skip_saved and self.contacts[slot].up):
+            return 0
+        box.begin(FRAME_PING, 0, 0)
+        box.put_u64(self.meta.skipped_to)
+        return box.end()
 
     cdef bint is_leader_link(self, int slot) noexcept:
         return self.contacts[slot].up and self.contacts[slot].incarnation == self.leader_incarnation
@@ -137,6 +147,19 @@ cdef class Core:
         if self.raft.leader and self.raft.role != LEADER:
             slot = slot_of(&self.raft.config, self.raft.leader)
         return slot if slot >= 0 and self.is_leader_link(slot) else -1
+
+
+cdef Start *place_for(Core core, uint64_t incarnation) noexcept:
+    """Return a directory's entry in `meta`, or else a free one, or else that of a non-member."""
+    cdef Start *starts = core.meta.peers.starts
+    cdef Start *place = NULL
+    cdef int i
+    for i in range(MAX_MEMBERS):                # the free entries come last
+        if starts[i].incarnation in (incarnation, 0):
+            return &starts[i]
+        if index_of(core.members.incarnation, core.members.count, starts[i].incarnation) < 0:
+            place = &starts[i]
+    return place
 
 
 cdef inline void update(uint64_t *word, uint64_t value) noexcept:

@@ -21,7 +21,7 @@ cdef int receiving(Driver driver, int slot, const FrameHeader *h) except -1
 cdef int hello(Driver driver, uint64_t to, Hello *out) noexcept     # fill in this node's handshake
 cdef int slot_for(Driver driver, const Hello *h) except -2      # -1: unknown node
 cdef bint is_removed(Driver driver, int slot, const Hello *h) noexcept
-cdef bint is_outdated(Driver driver, int slot, const Hello *h) noexcept
+cdef bint is_outdated(Driver driver, const Hello *h) noexcept
 cdef bint is_too_old(const Hello *h) noexcept
 cdef bint is_duplicate(Driver driver, int slot, const Hello *h) noexcept
 # Handle a BYE frame and return the reason to log. `node` and `incarnation` are those of the frame's

@@ -11,9 +11,10 @@ from dengine._core.base.fields cimport Reader, padded, read_from, take_bytes, ta
 from dengine._core.base.interfaces cimport (KEYS_FULL, NO_SPACE, OK, PAGE, RECORD_HEADER, Waiter,
                                             unlikely)
 from dengine._core.base.invariant cimport invariant
+from dengine._core.disk.hard_state cimport START_GAP, Start
 from dengine._core.disk.log cimport SMALL, space_for
 from dengine._core.disk.record cimport ENTRY_CONFIG, Record, record_check
-from dengine._core.node.core cimport Contact, Core, Start
+from dengine._core.node.core cimport Contact, Core
 from dengine._core.node.queue cimport oldest
 from dengine._core.node.reads cimport TICKET_BITS
 from dengine._core.node.requests cimport RETRY_DELAY_US, WAITING, has_piled_up, is_delete
@@ -70,14 +71,14 @@ cdef bint is_removed(Driver driver, int slot, const Hello *h) noexcept:
     return slot < 0 or core.members.incarnation[slot] not in (0, h.incarnation)
 
 
-cdef bint is_outdated(Driver driver, int slot, const Hello *h) noexcept:
+cdef bint is_outdated(Driver driver, const Hello *h) noexcept:
     """Return whether the sender runs on an old copy of its directory, missing votes and entries.
 
     That is the case if this node has already seen a later start of the same directory.
     """
-    cdef Start latest = driver.core.latest_start(slot, h.incarnation)
+    cdef Start latest = driver.core.meta.latest_start(h.incarnation)
     return latest.incarnation == h.incarnation and (
-        h.start < latest.number or (h.start == latest.number and h.nonce != latest.nonce))
+        h.nonce != latest.nonce and h.start <= latest.number)
 
 
 cdef bint is_too_old(const Hello *h) noexcept:
@@ -128,8 +129,6 @@ cdef int stop_if_removed(Driver driver, uint64_t config) except -1:
 cdef int link_up(Driver driver, int slot, Link link, const Hello *h) except -1:
     cdef Core core = driver.core
     cdef uint64_t now = core.io.now_us(core.io.ctx)
-    if driver.membership.counts(slot):
-        core.contacts[slot].displaced = core.latest_start(slot, core.contacts[slot].incarnation)
     core.links[slot] = link
     (<Outbox>core.boxes[slot]).clear()
     core.contacts[slot].up = True
@@ -142,6 +141,12 @@ cdef int link_up(Driver driver, int slot, Link link, const Hello *h) except -1:
     core.contacts[slot].removal_sent = False
     core.contacts[slot].number += 1
     driver.membership.send_named(slot)          # it may have changed since the handshake
+    core.remember_start(slot, h.start)
+    core.send_skip(slot)
+    if core.meta.skipped_to == 0:
+        core.meta.state.sequence += START_GAP
+        core.meta.skipped_to = core.meta.state.sequence
+        core.meta.is_unsaved = True
     try:
         if driver.membership.counts(slot):
             core.raft.link_up(core.members.id[slot], now)
@@ -224,8 +229,7 @@ cdef object receive(Driver driver, int slot, const Frame *f):
         elif f.kind == FRAME_NAMED:
             fault = on_named(driver, slot, f)
         elif f.kind == FRAME_PING:
-            if f.flags & RECEIVING and f.term == core.raft.term and driver.membership.counts(slot):
-                core.raft.in_contact(slot, now)
+            on_ping(driver, slot, f, now)
         elif f.kind == FRAME_OFFER:
             fault = on_offer(driver, slot, f, now)
         elif f.kind == FRAME_FETCH:
@@ -238,6 +242,16 @@ cdef object receive(Driver driver, int slot, const Frame *f):
         driver.in_step = False
     driver.schedule()
     return fault
+
+
+cdef int on_ping(Driver driver, int slot, const Frame *f, uint64_t now) except -1:
+    cdef uint64_t skipped_to
+    if f.size == sizeof(skipped_to):
+        memcpy(&skipped_to, f.body, f.size)
+        driver.core.remember_start(slot, skipped_to)
+    if f.flags & RECEIVING and f.term == driver.core.raft.term and driver.membership.counts(slot):
+        driver.core.raft.in_contact(slot, now)
+    return 0
 
 
 cdef inline bint serves(Driver driver, int slot) noexcept:

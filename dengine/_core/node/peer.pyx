@@ -241,7 +241,7 @@ cdef class Peer(Link):
         self.node = h.node
         self.incarnation = h.incarnation
         self.bulk = h.bulk
-        if inbound.is_outdated(self.driver, slot, &h):
+        if inbound.is_outdated(self.driver, &h):
             self.refuse(f"node {h.node} runs on an outdated copy of its directory, so its vote is "
                         "lost; see its log", OUTDATED)
             return None

@@ -353,9 +353,13 @@ cdef bint is_listed(const Members *m, int slot) noexcept:
 cdef dict starts(Core core):
     """Return the latest known start of each peer, preferably of the member's own directory."""
     cdef int i
-    return {core.members.id[i]: (core.latest_start(i, core.members.incarnation[i]).number
-                                 or core.contacts[i].start)
-            for i in range(core.members.count) if core.members.id[i] and core.contacts[i].start}
+    cdef dict found = {}
+    for i in range(core.members.count):
+        number = (core.meta.latest_start(core.members.incarnation[i]).number
+                  or core.meta.latest_start(core.contacts[i].incarnation).number)
+        if number and core.members.id[i]:
+            found[core.members.id[i]] = number
+    return found
 
 
 def identity(Driver driver not None) -> dict:

@@ -2,7 +2,10 @@
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport PAGE
+from dengine._core.node cimport inbound
+from dengine._core.node.core cimport Core
 from dengine._core.node.restore cimport recreate_meta
+from dengine._core.raft.wire cimport Hello
 from tests.campaigns.sim.disk cimport Disk
 from tests.campaigns.sim.nodes cimport SimNode
 
@@ -88,6 +91,27 @@ cdef class AdminCluster(Network):
         self.checks.disks[i] = node.disk.state
         self.checks.restore_directory(i, incarnation)
 
+    def starts_seen(self, int i):
+        """Return (incarnation, start) of each member that node i is connected to.
+
+        The result is empty while the node's disk is busy, since it may not have saved them yet.
+        """
+        cdef SimNode node = <SimNode>self.nodes[i]
+        cdef Core core = node.driver.core
+        if core.meta.is_unsaved or core.raft.save or not core.flusher.is_drained():
+            return []
+        return [(core.contacts[slot].incarnation, core.contacts[slot].start)
+                for slot in range(core.members.count)
+                if core.contacts[slot].up and node.driver.membership.counts(slot)]
+
+    def refuses_copy(self, int i, uint64_t incarnation, uint64_t start):
+        """Return whether node i would refuse a new process with this directory and start."""
+        cdef Hello h
+        h.incarnation = incarnation
+        h.start = start
+        h.nonce = 0
+        return inbound.is_outdated((<SimNode>self.nodes[i]).driver, &h)
+
     def damage(self, int i, uint64_t index, uint64_t epoch, uint64_t bit):
         """Flip a bit in the record of entry `index` on a dead node's disk."""
         self.count("bit flip in a record")
@@ -128,10 +152,7 @@ cdef class AdminCluster(Network):
                 if not other.alive or other.driver.core.raft.config_index == 0:
                     return False
                 term = max(term, other.driver.core.raft.saved_term)
-                slot = other.driver.core.slot_by_id(i + 1)
-                if slot >= 0:
-                    start = max(start, other.driver.core.latest_start(
-                        slot, node.setup.incarnation).number)
+                start = max(start, status.report(other.driver)["starts"].get(i + 1, 0))
         self.count("rejoined")
         recreate_meta(&node.disk.io, PATH.encode(), node.setup, term, start)
         self.checks.on_rejoin(i, term)

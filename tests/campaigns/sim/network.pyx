@@ -250,7 +250,7 @@ cdef class Network(Nodes):
         link.slot = slot
         if not link.dialled:
             self.send_hello(link)
-        if frames.is_outdated(node.driver, link.slot, &h):
+        if frames.is_outdated(node.driver, &h):
             raise Violation(f"node {link.owner + 1} mistakes the directory of node {link.peer + 1} "
                             "for an outdated copy")
         link.up = True

@@ -78,6 +78,7 @@ class Run:
         self.slow = -1  # the node whose disk is stalled
         self.without_meta = -1  # the node that lost its hard state
         self.wiped = -1  # the wiped node that is waiting to be replaced
+        self.starts_seen: dict[int, list[tuple[int, int]]] = {}  # by incarnation, when it went down
         self.joined = set(range(p.nodes))  # past, present and joining members
         self.watchers = [
             Program(c, f"{p.seed}, watcher {i}", p.load_ms * MS) for i in range(p.watchers)
@@ -199,10 +200,26 @@ class Run:
                 raise
             c.count("start refused by a full disk")
             self._boot_in(node, RETRY_MS)
+        else:
+            self._offer_copies(node)
+
+    def _note_starts(self, node: int) -> None:
+        c = self.cluster
+        self.starts_seen[c.nodes[node].setup.incarnation] = c.starts_seen(node)
+
+    def _offer_copies(self, node: int) -> None:
+        """A restarted node must refuse a copy of a peer from before the start that it last saw."""
+        c = self.cluster
+        for incarnation, start in self.starts_seen.pop(c.nodes[node].setup.incarnation, []):
+            if self._alive(node):
+                c.count("old copy offered after a restart")
+                if not c.refuses_copy(node, incarnation, start):
+                    raise Violation(f"node {node + 1} has forgotten the start of a peer")
 
     def _kill(self, node: int, fault: Fault, power: bool = False) -> None:
         if self._alive(node):  # a rejoin needs peers that kept some of their log
             power = power and (self.without_meta < 0 or self.cluster.synced(node) > 0)
+            self._note_starts(node)
             self.cluster.kill(node, power)
             self._boot_in(node, fault.for_ms)
 
@@ -222,6 +239,7 @@ class Run:
 
     def _stop(self, node: int, fault: Fault) -> None:
         if self._alive(node):
+            self._note_starts(node)
             self.cluster.stop(node)
             self._boot_in(node, fault.for_ms)
 
