@@ -399,10 +399,12 @@ class Directory:
                 control.close(driver)
                 raise
         driver.mark = self._holder.mark
+        control.allow_rewrites(driver, self.missing_files.prepare_rewrite)
         self._holder.on_lost = lambda: self._on_taken_over(driver)
         self.downtime = Downtime(
             driver, self.files, setup.boot_id, setup.count_downtime, default=driver.core.single_node
         )
+        self.missing_files.check_clock = self.downtime.check_file
         log.info("%s: %s", self._name, status.startup_summary(driver))
         driver.snapshots.on_snapshot = lambda work: self._start_work(driver, work)
         driver.core.transfer.has_space = lambda size: self._free_bytes() >= size
@@ -480,9 +482,7 @@ class Directory:
             used = time.thread_time()
             if isinstance(work, SnapshotWriter):  # a snapshot being loaded is already on disk
                 self._require_space(status.next_snapshot(driver))
-                if not self.files.stat("snapshot"):  # cleaners remove empty directories
-                    self.files.make_directory("snapshot")
-                    self.files.sync()
+                self.missing_files.make_directories()
             while not self._closing and work.step():
                 # Use at most half a CPU, in short slices, so that requests are barely delayed.
                 time.sleep(time.thread_time() - used if self.serving else 0)

@@ -94,6 +94,11 @@ class Downtime:
                     error.strerror,
                 )
 
+    def check_file(self) -> None:
+        """Have the next update write the file if it was deleted. May raise OSError."""
+        if not self._files.stat(CLOCK_FILE):
+            self._saved = None
+
     def _update(self, driver: Driver) -> None:
         if (now_ms := downtime.clock_ms(driver)) is None:
             self._files.remove(CLOCK_FILE)

@@ -61,7 +61,7 @@ ctypedef struct SyncState:
     const char *violated
     # errno of an overwrite that ran out of space (on a copy-on-write file system). That write and
     # all later ones must be redone after the driver resets this to 0, which it only does while no
-    # job is queued.
+    # job is queued. EIDRM: the same, because a file was deleted.
     uint64_t stuck
     HardState *hard             # NULL: failures are not persisted
     uint64_t sequence           # of the newest watermark

@@ -1,5 +1,5 @@
 """Runs disk jobs (writes, syncs, watermarks, file management) without the GIL. See jobs.pxd."""
-from libc.errno cimport EDQUOT, EFBIG, EIDRM, EIO, EMFILE, ENFILE, ENODATA, ENOSPC
+from libc.errno cimport EDQUOT, EFBIG, EIDRM, EIO, EMFILE, ENFILE, ENODATA, ENOENT, ENOSPC
 from libc.string cimport memcmp, memcpy, memset
 
 from dengine._core.base.crc cimport crc32c
@@ -124,10 +124,10 @@ cdef uint64_t pages_between(const Position *synced, const Position *to) noexcept
 
 
 cdef int sync_directory(LogDirectory *log_dir, const Io *io) noexcept nogil:
-    """Sync the log directory and return 0 or an errno. EMFILE and ENFILE are not final."""
+    """Sync the log directory and return 0 or an errno. A failure to open it is not final."""
     pthread_mutex_lock(&log_dir.lock)
     cdef int error = EIO if log_dir.failed else -io.sync_dir(io.ctx, log_dir.path)
-    log_dir.failed = error not in (0, EMFILE, ENFILE)
+    log_dir.failed = error not in (0, EMFILE, ENFILE, ENOENT)
     pthread_mutex_unlock(&log_dir.lock)
     return error
 
@@ -169,8 +169,9 @@ cdef int sync(Job *job, const Io *io) noexcept nogil:
         job.took_us = io.now_us(io.ctx) - start
     if error == 0 and job.size and is_truncated(io, job.fd, job.size):
         error = ENODATA                             # a mapped store past EOF may not fault
-    if error == 0 and io.is_removed(io.ctx, job.fd):
-        error = EIDRM
+    if error == ENOENT or (error == 0 and io.is_removed(io.ctx, job.fd)):
+        error = EIDRM                               # the driver writes the file again
+        store_release(&m.stuck, error)
     if error == 0:
         store_release(&m.sync_bytes, m.sync_bytes + PAGE * marked
                       + pages_between(&m.done, &job.position))

@@ -100,8 +100,9 @@ cdef class Log:
     cdef int write(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1
     # At startup, unshare the blocks that will be overwritten from any copy of this directory.
     cdef int unshare(self) except -1
-    # Return whether log and hard state writes are suspended because one ran out of space.
-    cdef bint is_stuck(self, Worker flusher, uint64_t now_us) noexcept
+    # Return whether log and hard state writes are suspended because one ran out of space, or a
+    # file of the log was deleted. In that case, write it again as soon as the flusher is idle.
+    cdef bint is_stuck(self, Worker flusher, uint64_t now_us) except -1
     # Discard all records because a snapshot replaced them. None may be in flight.
     cdef int restart(self, uint64_t index, uint64_t term, uint32_t crc) except -1
     # Remove whole segments up to entry `to`, which a snapshot covers, and return whether any were

@@ -4,7 +4,7 @@ The driver appends records and calls `write` once per batch. In MemFirst it writ
 unless the batch is large. In DiskFirst the flusher writes and syncs. For startup, see recovery.pyx.
 """
 cimport cython
-from libc.errno cimport ENODATA
+from libc.errno cimport EIDRM, ENODATA
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcmp, memcpy
 
@@ -346,10 +346,13 @@ cdef class Log:
             self.io.unshare(self.io.ctx, self.prealloc.prepared.fd, 0, self.prealloc.prepared.size)
         return 0
 
-    cdef bint is_stuck(self, Worker flusher, uint64_t now_us) noexcept:
+    cdef bint is_stuck(self, Worker flusher, uint64_t now_us) except -1:
         if load_acquire(&self.sync_state.stuck) == 0:
             return False
         if now_us < self.prealloc.retry_us or not flusher.is_drained():
+            return True
+        if load_acquire(&self.sync_state.stuck) == EIDRM and not self.segments.rewrite_missing(
+                self.synced_epoch):
             return True
         store_release(&self.sync_state.stuck, 0)
         return False

@@ -83,6 +83,9 @@ cdef class Preallocator:
     cdef uint64_t stalled_us                # since when a write has waited for a file, or 0
     cdef uint64_t recycled                  # segments created by reusing old files
     cdef uint64_t blocked_us                # time that the driver spent in blocking system calls
+    # Called in a step, before deleted files are written again. It creates their directory, or
+    # returns False if the node's whole directory was deleted.
+    cdef object may_rewrite
 
     cdef int open(self, const Io *io, bytes directory, uint64_t segment_bytes,
                   Worker background) except -1
@@ -116,6 +119,12 @@ cdef class Preallocator:
     # Remove the reserve of a full log so that a snapshot fits. It is recreated afterwards.
     cdef int drop_reserve(self) except -1
     cdef bytes path(self, uint64_t epoch)
+
+    # For files that another program has deleted. These block, and may raise StorageError.
+    cdef bint is_missing(self, const Segment *s) except -1
+    cdef int replace_missing(self) except -1        # the directory, next segment and reserve
+    # Copy the open file to its old name, keeping its descriptor. Return False after a shortage.
+    cdef bint rewrite(self, const Segment *s) except -1
 
     # Handle a resource shortage: mark the log full and schedule a retry. `needed` means that the
     # file is required now. Raise StorageError for any other errno.

@@ -1,17 +1,22 @@
 """Creates, zero-fills and recycles log segments ahead of use. See preallocation.pxd."""
+from posix.fcntl cimport F_SETFD, FD_CLOEXEC, fcntl
+from posix.unistd cimport dup2
+
 cimport cython
-from libc.errno cimport EDQUOT, EFBIG, EIDRM, EMFILE, ENFILE, ENODATA, ENOENT, ENOMEM, ENOSPC
+from libc.errno cimport (EDQUOT, EFBIG, EIDRM, EMFILE, ENFILE, ENODATA, ENOENT, ENOMEM, ENOSPC,
+                         errno)
 from libc.stdint cimport int64_t
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset, strerror, strlen
 
 from dengine._core.base.interfaces cimport (CLAIM_TAKEN, CLAIM_WRITING, JOB_CREATE, JOB_EXTEND,
                                             JOB_RENAME, JOB_ZEROS, O_CLOEXEC, O_NOFOLLOW, O_RDWR,
-                                            PAGE, unlikely)
+                                            PAGE, iovec, unlikely)
 from dengine._core.base.invariant cimport invariant
 from dengine._core.base.native cimport add_acq_rel
 from dengine._core.disk.budget cimport SEGMENT_FIRST
-from dengine._core.disk.jobs cimport SEGMENT_DATA, pthread_mutex_destroy, pthread_mutex_init, run
+from dengine._core.disk.jobs cimport (SEGMENT_DATA, pthread_mutex_destroy, pthread_mutex_init, run,
+                                      write_all)
 
 from os import fsdecode
 
@@ -21,6 +26,8 @@ cdef enum:
     RESERVE_MIN = 128 << 10     # minimum size of the reserve, in bytes
     RESERVE = 4 << 20           # maximum size of the reserve
     OVERDRAFT = 256 << 10       # size of a segment beyond the budget, unless a record needs more
+    COPY_BYTES = 1 << 20        # copied at a time when a deleted segment is written again
+    REWRITE_US = 100000         # delay before that, so that `rm -r` of the directory can finish
 
 cdef enum:
     EARLY = 16                  # create the next segment when the active one is 1/16 full
@@ -93,10 +100,11 @@ cdef class Preallocator:
         return 0
 
     cdef bint has_full_disk(self) noexcept:
-        return self.full and self.full_errno not in (EMFILE, ENFILE, ENOMEM)
+        return self.full and self.full_errno not in (EMFILE, ENFILE, ENOMEM, ENOENT)
 
     cdef str shortage(self):
         return ("its disk is full" if self.has_full_disk()
+                else "its log files were deleted" if self.full_errno == ENOENT
                 else "it has no memory for a log file" if self.full_errno == ENOMEM
                 else "it has too many open files (see ulimit -n)")
 
@@ -267,7 +275,8 @@ cdef class Preallocator:
         cdef Job *job = self.allocator.take()
         while job != NULL:
             if job.kind & JOB_RENAME:
-                self.check(job.error, ADD_RESERVE)
+                if job.error != ENOENT:         # its first sync finds that it was deleted
+                    self.check(job.error, ADD_RESERVE)
                 self.renaming = False
             elif job.kind & JOB_EXTEND:
                 self.on_extended(job)
@@ -282,6 +291,8 @@ cdef class Preallocator:
         if self.stalled_us:
             self.stall_us += self.io.now_us(self.io.ctx) - self.stalled_us
             self.stalled_us = 0
+        if job.error == ENOENT and job.old != NULL:     # another program has deleted the old file
+            return 0
         if job.error:
             return self.on_shortage(job.error, ADD_SEGMENT, False)
         self.retry_us = 0
@@ -427,9 +438,13 @@ cdef class Preallocator:
 
     cdef int on_shortage(self, int error, str what, bint needed) except -1:
         """A full disk does not stop the node, which uses its prepared files and retries later.
-        A transient lack of descriptors or memory is ignored unless the file is needed now."""
-        cdef bint transient = error in (EMFILE, ENFILE, ENOMEM)
-        if not is_shortage(error):
+        A transient lack of descriptors, memory or the directory is ignored unless the file is
+        needed now."""
+        cdef bint transient = error in (EMFILE, ENFILE, ENOMEM, ENOENT)
+        if error == EIDRM:
+            self.retry_us = self.io.now_us(self.io.ctx) + REWRITE_US
+            return 0
+        if not (transient or is_shortage(error)):
             return self.check(error, what)
         self.retry_us = self.io.now_us(self.io.ctx) + FULL_RETRY_US
         if transient and not needed and self.reserve != NULL:
@@ -454,6 +469,65 @@ cdef class Preallocator:
             self.on_shortage(error, ADD_RESERVE, True)
             self.retry_us = 0
         return 0
+
+    # ---------------------------------------------------------------------------- deleted files
+    cdef bint is_missing(self, const Segment *s) except -1:
+        cdef int fd = self.io.open(self.io.ctx, self.path(s.epoch), O_RDWR | O_CLOEXEC | O_NOFOLLOW,
+                                   0)
+        if fd >= 0:
+            self.io.close(self.io.ctx, fd)
+            if self.io.is_removed(self.io.ctx, s.fd):   # the file with its name is not this node's
+                self.check(EIDRM, "written")
+        return fd == -ENOENT
+
+    cdef int replace_missing(self) except -1:
+        if self.may_rewrite is None or not self.may_rewrite():
+            self.check(EIDRM, "written")
+        if self.prepared != NULL and self.is_missing(self.prepared):
+            self.discard_prepared()
+        if self.reserve != NULL and self.is_missing(self.reserve):
+            self.io.close(self.io.ctx, self.reserve.fd)
+            segment_free(self.reserve)
+            self.reserve = NULL
+            self.open_reserve()
+        return 0
+
+    cdef bint rewrite(self, const Segment *s) except -1:
+        cdef int error = 0
+        cdef Segment *copy = self.create_inline(s.epoch, s.size, s.size, &error)
+        cdef const char *directory = self.directory
+        if copy != NULL:
+            with nogil:
+                error = copy_file(self.io, s.fd, copy.fd, s.size) or -self.io.sync_dir(
+                    self.io.ctx, directory)
+            # The workers hold the descriptor too, so it must keep its number.
+            if error == 0 and (dup2(copy.fd, s.fd) < 0 or fcntl(s.fd, F_SETFD, FD_CLOEXEC) < 0):
+                error = errno
+            if error:
+                self.io.unlink(self.io.ctx, self.path(s.epoch))
+            self.io.close(self.io.ctx, copy.fd)
+            segment_free(copy)
+        if error:
+            self.on_shortage(error, "written again", True)
+        return error == 0
+
+
+cdef int copy_file(const Io *io, int source, int target, uint64_t size) noexcept nogil:
+    """Copy and sync `size` bytes. Return 0 or an errno."""
+    cdef iovec part = iovec(malloc(COPY_BYTES), 0)
+    cdef int error = ENOMEM if part.iov_base == NULL else 0
+    cdef uint64_t at = 0
+    cdef int64_t got
+    while at < size and error == 0:
+        got = io.pread(io.ctx, source, part.iov_base, min(size - at, <uint64_t>COPY_BYTES), at)
+        if got <= 0:
+            error = <int>-got if got else ENODATA
+        else:
+            part.iov_len = got
+            error = write_all(io, target, &part, 1, at)
+            at += got
+    free(part.iov_base)
+    return error or -io.fdatasync(io.ctx, target)
 
 
 cdef int set_paths(Job *job, bytes path, bytes to, bytes old) except -1:

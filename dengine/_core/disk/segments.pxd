@@ -93,6 +93,9 @@ cdef class Segments:
     cdef int remove_dead(self, uint64_t marked) except -1
     # Free an unlisted, obsolete segment. Its file is recycled or deleted in the background.
     cdef int remove(self, Segment *s) except -1
+    # Write the segments from `epoch` on again if their files were deleted, and replace deleted
+    # spare files. No job may be writing. Return False if that must be retried.
+    cdef bint rewrite_missing(self, uint64_t epoch) except -1
 
     cdef int plan(self) except -1           # every step: release slices and run preallocation
     cdef Segment *active(self) noexcept     # the last segment, or NULL

@@ -180,6 +180,24 @@ cdef class Segments:
         self.scratch_first = 0
         return 0
 
+    cdef bint rewrite_missing(self, uint64_t epoch) except -1:
+        cdef Segment *s
+        cdef int i
+        if self.prealloc.renaming or self.prealloc.extending:
+            return False
+        self.prealloc.replace_missing()
+        for i in range(self.count):
+            s = self.live[i]
+            if s.epoch < epoch or not self.prealloc.is_missing(s):
+                continue
+            if not self.prealloc.rewrite(s):
+                return False
+            self.unmap(s)                       # the mapping is of the deleted file
+            if s == self.active():
+                self.begin_mapping(self.map_mode)
+                s.map.unwritten = s.size
+        return True
+
     # ------------------------------------------------------------------------------------ reads
     cdef uint64_t bytes_after(self, uint64_t index) noexcept:
         cdef Segment *s

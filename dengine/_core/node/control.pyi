@@ -1,6 +1,7 @@
 """Starts, controls and closes an opened node."""
 
 import asyncio
+from collections.abc import Callable
 
 from dengine._core.node.driver import Driver
 
@@ -24,6 +25,12 @@ def request_snapshot(driver: Driver, is_missing: bool = False) -> int:
 
 def rewrite_meta(driver: Driver) -> None:
     """Write `meta` again after it was deleted, unless a step is running. Raise StorageError."""
+
+def allow_rewrites(driver: Driver, may_rewrite: Callable[[], bool]) -> None:
+    """Let steps write deleted files of the log again, as long as `may_rewrite()` is true."""
+
+def rewrite_log(driver: Driver) -> None:
+    """Suspend writes until a step has replaced the deleted ones among `writable_files`."""
 
 def stop(driver: Driver, error: Exception) -> None:
     """Stop the node with this error."""

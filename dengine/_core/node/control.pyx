@@ -1,8 +1,9 @@
 """Starts, controls and closes an opened node."""
+from libc.errno cimport EIDRM
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport CACHE_INTACT
-from dengine._core.base.native cimport PyThread_get_thread_ident, load_acquire
+from dengine._core.base.native cimport PyThread_get_thread_ident, load_acquire, store_release
 from dengine._core.disk.hard_state cimport rivals_in
 from dengine._core.disk.worker cimport Worker
 from dengine._core.node.core cimport Core
@@ -77,6 +78,19 @@ def rewrite_meta(Driver driver not None):
             core.flusher.close(old)             # after the saves that are under way
 
 
+def allow_rewrites(Driver driver not None, may_rewrite not None):
+    """Let steps write deleted files of the log again, as long as `may_rewrite()` is true."""
+    driver.core.prealloc.may_rewrite = may_rewrite
+
+
+def rewrite_log(Driver driver not None):
+    """Suspend writes until a step has replaced the deleted ones among `writable_files`."""
+    cdef Core core = driver.core
+    if core.failed is None and load_acquire(&core.log.sync_state.stuck) == 0:
+        store_release(&core.log.sync_state.stuck, EIDRM)
+        core.flusher.hurry()
+
+
 def stop(Driver driver not None, error not None):
     """Stop the node with this error."""
     driver.stop(error)
@@ -147,7 +161,7 @@ def close(Driver driver not None):
         # Each of these refers back to the driver, which would keep the data until a collection.
         driver.on_role = driver.on_results = driver.on_commands = driver.mailboxes = None
         driver.membership.on_members = driver.snapshots.on_snapshot = None
-        core.transfer.has_space = None
+        core.transfer.has_space = core.prealloc.may_rewrite = None
 
 
 cdef int flush_log(Driver driver) except -1:

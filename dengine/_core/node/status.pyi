@@ -59,5 +59,8 @@ def identity(driver: Driver) -> dict[str, int]:
 def restart_files(driver: Driver) -> list[list[str]]:
     """Return lists of files, each of which is enough for a restart, the newest first."""
 
+def writable_files(driver: Driver) -> list[str]:
+    """Return the files that the log is writing, or has prepared for that."""
+
 def term_starts(driver: Driver) -> list[tuple[int, int]]:
     """Return the latest terms of a single node, each with its first known index."""

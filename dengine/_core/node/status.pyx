@@ -274,6 +274,19 @@ def restart_files(Driver driver not None) -> list:
     return choices
 
 
+def writable_files(Driver driver not None) -> list:
+    """Return the files that the log is writing, or has prepared for that."""
+    cdef Core core = driver.core
+    cdef list epochs = []                       # first, since other threads may run during a call
+    if core.log.segments.count and not core.prealloc.renaming:
+        epochs.append(core.log.segments.active().epoch)
+    if core.prealloc.prepared != NULL:
+        epochs.append(core.prealloc.prepared.epoch)
+    if core.prealloc.reserve != NULL:
+        epochs.append(core.prealloc.reserve.epoch)
+    return [f"log/{segment_name(epoch)}" for epoch in epochs]
+
+
 def term_starts(Driver driver not None) -> list:
     """Return the latest terms of a single node, each with its first known index."""
     cdef Core core = driver.core
