@@ -1986,9 +1986,11 @@ MUTANTS = {
         ("tests/campaigns/operations/test_slips.py::test_outdated_copy_stays_refused",),
     ),
     1511: Mutant(
-        "an empty directory makes a peer forget the member's start",
+        "another directory makes a peer forget the member's start",
         "Old copies and restores",
-        ("tests/campaigns/operations/test_slips.py::test_outdated_copy_stays_refused",),
+        (
+            "tests/core/test_starts.py::test_copy_is_refused_after_a_restart_however_often_it_has_started",
+        ),
     ),
     1512: Mutant(
         "a clone with a later start displaces the connected member",
@@ -2374,4 +2376,49 @@ MUTANTS = {
         ("tests/node/test_postponed.py::test_write_is_applied_once_if_its_token_is_changed",),
     ),
     1609: Mutant("MemFirst: a switch entry begins a term, and counts before its sync", "Syncing"),
+    1650: Mutant(
+        "a restart forgets the starts of peers",
+        "Old copies and restores",
+        (
+            "tests/core/test_starts.py::test_copy_is_refused_after_a_restart_however_often_it_has_started",
+        ),
+    ),
+    1651: Mutant(
+        "the start of a peer waits for another reason to save",
+        "Old copies and restores",
+        (
+            "tests/core/test_starts.py::test_start_is_remembered_before_the_peer_has_saved_anything_more",
+        ),
+    ),
+    1652: Mutant(
+        "a copy becomes current by restarting alone",
+        "Old copies and restores",
+        (
+            "tests/core/test_starts.py::test_copy_is_refused_after_a_restart_however_often_it_has_started",
+        ),
+    ),
+    1653: Mutant(
+        "peers learn of skipped sequences before those are saved",
+        "Old copies and restores",
+        (
+            "tests/core/test_starts.py::test_start_is_remembered_before_the_peer_has_saved_anything_more",
+        ),
+    ),
+    1654: Mutant(
+        "a write to a deleted segment is acknowledged",
+        "Syncing",
+        (
+            "tests/node/test_cleaners.py::test_write_is_acknowledged_only_once_its_segment_exists_again",
+        ),
+    ),
+    1655: Mutant(
+        "writes go on into the mapping of a deleted segment",
+        "The log",
+        ("tests/node/test_cleaners.py::test_store_keeps_running",),
+    ),
+    1656: Mutant(
+        "recycling a deleted segment stops the node",
+        "The log",
+        ("tests/node/test_cleaners.py::test_store_keeps_running",),
+    ),
 }
