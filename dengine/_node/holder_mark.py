@@ -52,15 +52,17 @@ class HolderMark:
             files.remove(HOLDER_FILE)
         if not needs_mark(files):
             return
+        first = int.from_bytes(os.urandom(7))
         try:
-            os.close(files.open(HOLDER_FILE, os.O_WRONLY | os.O_CREAT | os.O_EXCL))
+            with files.opened(HOLDER_FILE, os.O_WRONLY | os.O_CREAT | os.O_EXCL) as fd:
+                os.write(fd, first.to_bytes(8, "little"))
         except FileExistsError:
             raise open_elsewhere(files) from None
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):  # a full store must open, to be emptied
+                files.remove(HOLDER_FILE)
                 return
             raise
-        first = int.from_bytes(os.urandom(7))
         self.mark = mark = dengine._core.disk.mark.Mark(
             files, HOLDER_FILE, first, WATCH_S / 2, taken_over(files)
         )
@@ -132,5 +134,5 @@ def open_elsewhere(files: Files) -> LockedError:
 def taken_over(files: Files) -> LockedError:
     return LockedError(
         f"{printable(files.path)} was taken over by another sandbox or machine while this process "
-        f"was paused, or {HOLDER_FILE} is gone or unreadable"
+        f"was paused, or {HOLDER_FILE} is gone or unusable"
     )._advise("give each its own directory")

@@ -16,7 +16,7 @@ cdef class Mark:
     cdef bytes path
     cdef uint64_t valid_us                  # no opener takes over this soon after a renewal
     cdef uint64_t until_us
-    cdef uint64_t written                   # 0 while the file is empty
+    cdef uint64_t written
     cdef uint64_t next
     cdef object error                       # raised once it is lost
     cdef bint is_lost
@@ -25,7 +25,8 @@ cdef class Mark:
     def __init__(self, files, str name not None, uint64_t first, double valid_s, error):
         self.io = kernel_at(files)
         self.path = fsencode(f"{files.path}/{name}")
-        self.next = first
+        self.written = first
+        self.next = first + 1
         self.valid_us = <uint64_t>(valid_s * 1e6)
         self.error = error
         self.reserve()
@@ -48,20 +49,20 @@ cdef class Mark:
         cdef uint64_t found = 0
         cdef iovec part = iovec(&self.next, sizeof(self.next))
         cdef uint64_t now_us = io.now_us(io.ctx)
-        cdef bint is_own = False
+        cdef bint is_renewed = False
         self.close()
         cdef int fd = io.open(io.ctx, self.path, O_RDWR | O_CLOEXEC | O_NOFOLLOW, 0)
         if fd >= 0:
             if io.pread(io.ctx, fd, &found, sizeof(found), 0) >= 0:
                 self.is_lost |= found != self.written
-                is_own = not self.is_lost
-            if is_own and io.pwritev(io.ctx, fd, &part, 1, 0) > 0:
+                is_renewed = not self.is_lost and io.pwritev(io.ctx, fd, &part, 1, 0) > 0
+            if is_renewed:
                 self.written = self.next
                 self.next += 1
                 self.until_us = now_us + self.valid_us
             io.close(io.ctx, fd)
         # Other errors may pass, but only while no opener can have taken over.
-        self.is_lost |= fd == -ENOENT or (not is_own and now_us > self.until_us)
+        self.is_lost |= fd == -ENOENT or (not is_renewed and now_us > self.until_us)
         if self.is_lost:
             self.until_us = 0
         else:
