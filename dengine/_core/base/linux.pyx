@@ -76,6 +76,7 @@ cdef extern from * nogil:
     #define FUSE 0x65735546         /* FUSE_SUPER_MAGIC, also of virtiofs */
     #define PLAN9 0x01021997        /* V9FS_MAGIC, also of gVisor's volumes */
     #define VIRTUALBOX 0x786F4256   /* VBOXSF_SUPER_MAGIC */
+    #define FAKEOWNER 0x6A656A63    /* Docker Desktop's bind mounts */
     #define INODE_AND_BIRTH 0x900   /* STATX_INO | STATX_BTIME */
     #define UNSHARE 0x40            /* FALLOC_FL_UNSHARE_RANGE */
     #define ADD_SEALS 1033          /* F_ADD_SEALS */
@@ -108,7 +109,7 @@ cdef extern from * nogil:
     """
     int GET_HINT, SET_HINT, UNSHARE, ADD_SEALS, SEALS
     int new_memfd()
-    long OVERLAY, BTRFS, XFS, EXT4, TMPFS, ZFS, FUSE, PLAN9, VIRTUALBOX
+    long OVERLAY, BTRFS, XFS, EXT4, TMPFS, ZFS, FUSE, PLAN9, VIRTUALBOX, FAKEOWNER
     uint32_t MOUNT_ID_UNIQUE, INODE_AND_BIRTH
     ctypedef struct FileStat:
         uint64_t inode, birth_s, mount
@@ -170,7 +171,7 @@ def sealed_memory(long size) -> int:
 
 def has_private_locks(int fd) -> bool:
     cdef long fs_type = fs_type_of(fd)
-    return fs_type in (FUSE, PLAN9, VIRTUALBOX)
+    return fs_type in (FUSE, PLAN9, VIRTUALBOX, FAKEOWNER)
 
 
 def hold_until_exit(size_t address) -> bool:
