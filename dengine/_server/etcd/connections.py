@@ -11,13 +11,10 @@ is not reading.
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import logging
 import re
-import termios
 from collections import defaultdict, deque
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from string import punctuation
@@ -40,6 +37,7 @@ from dengine._server.etcd.errors import EtcdError
 from dengine._server.etcd.protobuf_encoding import PIECE_BYTES, decode
 from dengine._server.gate import incidents
 from dengine._server.gate.memory import response_memory
+from dengine._server.transports import has_unacked_bytes
 
 if TYPE_CHECKING:
     from dengine._core.http.access import Caller
@@ -473,16 +471,6 @@ class Server:
             connection.dispatch()
         while self.aborted:  # all at once, since the loop is about to stop
             self.aborted.popleft().cancel()
-
-
-def has_unacked_bytes(transport: asyncio.Transport) -> bool:
-    """Return whether the peer's kernel has yet to acknowledge something that was written."""
-    if transport.get_write_buffer_size():
-        return True
-    with suppress(OSError, ValueError):  # the socket is closed, or the system cannot tell
-        if (sock := transport.get_extra_info("socket")) is not None:
-            return any(fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4)))
-    return False
 
 
 def stopped() -> EtcdError:

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import os
-import termios
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -24,6 +22,7 @@ from dengine._model.arguments import CONSISTENCIES
 from dengine._model.types import MAX_PAGE_ITEMS, Event
 from dengine._server import gate
 from dengine._server.gate.backlog import Backlog
+from dengine._server.transports import has_unacked_bytes
 from dengine._shared.handshake import OPTIONAL_PIN
 from dengine.errors import Error, RequestError
 
@@ -355,15 +354,11 @@ class WatchStream:
             not self.watch.closed
             and self.watch.revision > self.sent
             and not self.connection.paused
-            and not (only_if_read and self.has_unread_bytes())
+            and not (only_if_read and has_unacked_bytes(self.connection.transport))
         ):
             self.sent = self.watch.revision
             self.connection.respond(self.id, (self.sent, None), False)
         self.connection.flush()
-
-    def has_unread_bytes(self) -> bool:
-        sock = self.connection.transport.get_extra_info("socket")
-        return sock is None or any(fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4)))
 
     def close(self) -> None:
         self.streams.discard(self)
