@@ -1,8 +1,8 @@
 """Reserves a node's ports, and explains which setting to change if one is unavailable.
 
 A port is reserved at startup. Until a server listens on it, connections are refused and no other
-process can bind it. A port that lacks protection is bound only on loopback, unless the operator
-trusts the network.
+process can bind it; the portable backend only checks that it is free. A port that lacks protection
+is bound only on loopback, unless the operator trusts the network.
 """
 
 from __future__ import annotations
@@ -227,7 +227,8 @@ def bind(port: Port, addresses: list[str], *, one: bool = False) -> list[socket.
     refused: tuple[str, OSError] | None = None
     for number in ANY.get(port.host, addresses):
         try:
-            reserved.append(_bind(number, port.number))
+            sock = _bind(number, port.number)
+            reserved.append(_Unbound(sock, port) if PORTABLE else sock)
         except OSError as error:
             refused = number, error
             if error.errno not in NOT_HERE:
@@ -243,14 +244,36 @@ def bind(port: Port, addresses: list[str], *, one: bool = False) -> list[socket.
     return reserved
 
 
+class _Unbound(socket.socket):
+    """Takes the place of a bound socket until `ready`.
+
+    macOS ignores connections to a port that is bound but not listening, so clients and peers would
+    wait for a timeout instead of trying another node.
+    """
+
+    def __init__(self, bound: socket.socket, port: Port) -> None:
+        with bound:
+            super().__init__(bound.family)
+            self.address: tuple[str, int] = bound.getsockname()
+        self.port = port
+        _cover_ipv4(self)
+
+    def getsockname(self) -> tuple[str, int]:
+        return self.address
+
+
+def _cover_ipv4(sock: socket.socket) -> None:
+    if sock.family == socket.AF_INET6:
+        with suppress(OSError):  # let :: cover IPv4 too
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+
+
 def _bind(number: str, port: int) -> socket.socket:
     family, kind, protocol, _, where = socket.getaddrinfo(
         number, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST
     )[0]
     sock = socket.socket(family, kind, protocol)
-    if family == socket.AF_INET6:
-        with suppress(OSError):  # let :: cover IPv4 too
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+    _cover_ipv4(sock)
     try:
         if PORTABLE:  # only Linux can undo listen(), so just bind, exclusively if possible
             with suppress(OSError):
@@ -270,9 +293,17 @@ def _bind(number: str, port: int) -> socket.socket:
 
 
 def ready(*sockets: socket.socket) -> None:
-    """Prepare reserved sockets for listen(), which then keeps other processes off the port."""
+    """Prepare reserved sockets for listen(), which then keeps other processes off the port.
+
+    May raise ConfigError.
+    """
     for each in sockets:
         each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if isinstance(each, _Unbound):
+            try:
+                each.bind(each.address)
+            except OSError as error:
+                raise _bind_error(each.port, each.address[0], error) from None
 
 
 def drop_sockets(sockets: Iterable[socket.socket | None]) -> None:

@@ -160,25 +160,59 @@ def test_the_holder_of_a_directory_is_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_the_socket_is_private_and_the_port_is_reserved(tmp_path: Path) -> None:
+def test_the_socket_is_private(tmp_path: Path) -> None:
     assert (
         output_of(
             """
-import os, socket, sys, dengine
-from dengine._node import ports
+import os, sys, dengine
 os.umask(0)
 with dengine.open(sys.argv[1], shared=True):
     print(oct(os.stat(sys.argv[1] + "/socket").st_mode & 0o777))
-with ports._bind("127.0.0.1", 0) as held:
-    try:
-        ports._bind(*held.getsockname())
-    except OSError as error:
-        print(error.strerror)
 """,
             tmp_path,
         )
-        == "0o600\nAddress already in use"
+        == "0o600"
     )
+
+
+@pytest.mark.long
+def test_port_is_not_bound_until_it_is_served() -> None:
+    """macOS would leave connections to it unanswered."""
+    program = """
+import socket
+from dengine import config, errors
+from dengine._node import ports
+from tests.support.cluster import free_ports
+port = ports.engine_port(config.single("unused"), "127.0.0.1", *free_ports(1))
+[held] = ports.bind(port, ["127.0.0.1"])
+with socket.socket() as other:
+    other.bind(held.getsockname())
+    try:
+        ports.ready(held)
+    except errors.ConfigError as error:
+        print(error)
+ports.ready(held)
+held.listen()
+socket.create_connection(held.getsockname()).close()
+"""
+    assert "is already in use" in output_of(program)
+
+
+@pytest.mark.long
+def test_watch_follows_a_shared_store_that_cannot_count_unread_bytes(tmp_path: Path) -> None:
+    """macOS has TIOCOUTQ only for terminals. Linux likewise refuses this other request."""
+    (tmp_path / "sitecustomize.py").write_text("import termios\ntermios.TIOCOUTQ = termios.TCGETS")
+    program = """
+import contextlib, sys, dengine
+sys.path.insert(0, sys.argv[2])  # the helper inherits it
+with dengine.connect(sys.argv[1]) as db, db.watch(prefix="jobs/", timeout=0.05) as watch:
+    revision = db.put("other", "1")
+    while watch.revision < revision:
+        with contextlib.suppress(TimeoutError):
+            next(watch)
+"""
+    output_of(program, tmp_path / "data", tmp_path)
+    assert "Traceback" not in (tmp_path / "data/node.log").read_text()
 
 
 @pytest.mark.long
