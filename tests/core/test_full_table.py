@@ -105,7 +105,7 @@ def test_retry_through_a_follower_that_lags_is_answered(stage):
 
 def test_refusal_of_a_resent_write_leaves_its_outcome_unknown(make):
     """The follower cannot know what the first leader did with it."""
-    c = make(**SMALL)
+    c = make(seed=2, **SMALL)  # the other follower must win the election
     use_room(c)
     old, node = c.leader(), followers(c)[0]
     c.pause(old, 60 * SECOND)
