@@ -17,6 +17,7 @@ from dengine._core.base.native cimport (PyGC_Disable, PyGC_Enable, PyThread_get_
                                         load_acquire, store_release)
 from dengine._core.base.stopwatch cimport start_stopwatch, stop_stopwatch
 from dengine._core.disk.budget cimport is_due
+from dengine._core.disk.hard_state cimport MetaSlot
 from dengine._core.disk.jobs cimport ENOTRECOVERABLE, fail
 from dengine._core.disk.preallocation cimport FULL_RETRY_US, is_shortage
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, ENTRY_SWITCH5,
@@ -311,6 +312,7 @@ cdef class Driver:
     cdef int reap_flusher(self, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef Job *job = core.flusher.take()
+        cdef int slot
         while job != NULL:
             if unlikely(job.error):
                 core.log.check_flusher()
@@ -324,6 +326,11 @@ cdef class Driver:
                 core.prealloc.check(job.error, SAVE_HARD_STATE)
                 if job.owned == NULL:           # slot 0; the job for slot 1 owns the page
                     core.raft.persisted(job.version, 0, 0, now_us)
+                elif not core.meta.is_skip_saved and (
+                        0 < core.meta.skipped_to < (<MetaSlot *>job.owned).sequence):
+                    core.meta.is_skip_saved = True
+                    for slot in range(core.members.count):
+                        core.send_skip(slot)
             else:
                 core.log.finished(job, now_us)
             core.flusher.free_slot()
@@ -539,7 +546,8 @@ cdef class Driver:
         if unlikely(core.meta.state.known == 0) and not raft.save and self.durable_commit():
             raft.save_again()                           # once, so that a lost log can be detected
         # If the save has to wait, so do the messages that depend on it.
-        if (raft.save or log_is_unrecorded(self)) and core.flusher.has_slots(2) and not stuck:
+        if (raft.save or log_is_unrecorded(self) or unlikely(core.meta.is_unsaved)) and (
+                core.flusher.has_slots(2) and not stuck):
             self.save()
         for i in range(raft.grant_count):
             self.requests.deliver_grant(&raft.grants[i])
