@@ -19,7 +19,8 @@
 #                                                                     flags DISK_FULL TABLE_FULL
 #    READ      read index request: u64 ticket                                    flags LEASE_READ
 #    GRANTED   read index response: u64 ticket, u64 index                        flags REJECTED
-#    PING      with RECEIVING: an append from the leader of `term` is still arriving
+#    PING      with RECEIVING: an append from the leader of `term` is still arriving. From 0.11,
+#              optionally a u64 above which later runs of the sender start; see hard_state.pxd
 #    BYE       reason for closing, as text. With REMOVED, a u64 configuration index comes first.
 #                                                                        flags OUTDATED REMOVED
 #    OFFER     snapshot offer: u64 index, u64 index term, u32 last crc, u32 header crc, u64 size

@@ -3,6 +3,7 @@
 EXPECTED = (
     "other cluster: connected",
     "removed node restarted",
+    "old copy offered after a restart",
     *(
         f"frame: {kind}"
         for kind in (
