@@ -58,7 +58,10 @@ KINDS = {
 def clean(data, kind):
     doomed = eventually(f"it has {kind}", lambda: KINDS[kind](data), WAIT_S)
     for path in doomed:
-        shutil.rmtree(path) if path.is_dir() else path.unlink(missing_ok=True)
+        if path.is_dir():
+            shutil.rmtree(path, ignore_errors=True)  # the node may be renaming a new segment
+        else:
+            path.unlink(missing_ok=True)
 
 
 def stored(path):

@@ -379,6 +379,9 @@ cdef class Preallocator:
         self.next_epoch += 1
         self.prepared = self.create_inline(self.next_epoch - 1, size, written_size(size, min_size),
                                            &error)
+        if error == ENOENT and self.may_rewrite is not None and self.may_rewrite():
+            self.prepared = self.create_inline(self.next_epoch - 1, size,
+                                               written_size(size, min_size), &error)
         if self.prepared == NULL:
             return self.on_shortage(error, ADD_SEGMENT, True)
         self.zeroed = self.prepared.size if self.needs_zeros else 0
