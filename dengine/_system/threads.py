@@ -16,17 +16,19 @@ def start_thread(thread: threading.Thread) -> None:
 
 
 def start_unless_exiting(thread: threading.Thread) -> bool:
-    """Like `start_thread`, but return False if Python starts no more threads, since it is exiting.
-
-    That is so in destructors at exit, and with Python 3.12 already in `atexit` handlers.
-    """
+    """Like `start_thread`, but return False if it fails because Python is exiting."""
     try:
         start_thread(thread)
     except RuntimeError:
-        if threading.main_thread().is_alive() and not sys.is_finalizing():
+        if not is_exiting():
             raise
         return False
     return True
+
+
+def is_exiting() -> bool:
+    """Python starts no threads for destructors at exit, and 3.12 none for `atexit` handlers."""
+    return sys.is_finalizing() or not threading.main_thread().is_alive()
 
 
 def require_thread_memory() -> None:

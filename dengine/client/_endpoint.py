@@ -17,7 +17,7 @@ from dengine.client._auth import Credentials
 from dengine.client._cluster import Cluster
 from dengine.client._connection import Connection
 from dengine.client._network import Lookup, Network
-from dengine.client._resolver import Resolved, SocketAddress, addresses_of
+from dengine.client._resolver import Resolved, SocketAddress, addresses_of, resolve
 from dengine.client._urls import has_scheme, is_socket, parts_of, socket_path_of
 
 if TYPE_CHECKING:
@@ -182,6 +182,13 @@ class Endpoint:
                 self.host, self.port, self.names, self.update
             )
         return lookup
+
+    def look_up_here(self) -> None:
+        """Resolve the name in this thread, which a slow DNS server can hold beyond any timeout."""
+        try:
+            self.update(resolve(self.host, self.port, self.names))
+        except (OSError, UnicodeError) as error:
+            self.update(error)
 
     def update(self, found: Resolved | Exception) -> None:
         """Apply the result of a lookup. Known addresses keep their order and their pools."""

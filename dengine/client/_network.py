@@ -12,7 +12,7 @@ from contextlib import suppress
 from dengine._model.interrupts import ignoring, pass_time_limit
 from dengine._system import readiness, stdio
 from dengine._system.clock import monotonic
-from dengine._system.threads import start_unless_exiting
+from dengine._system.threads import start_thread
 from dengine._system.unix import address_of
 from dengine.client._resolver import IpAddress, Resolved, SocketAddress, resolve
 
@@ -69,8 +69,7 @@ class Lookup:
         thread = threading.Thread(
             target=self.run, args=(host, port, names, report), name="dengine-name", daemon=True
         )
-        if not start_unless_exiting(thread):
-            thread.run()
+        start_thread(thread)
 
     def __del__(self) -> None:
         if self.done >= 0:

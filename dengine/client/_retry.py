@@ -29,6 +29,7 @@ from typing import Generic, TypeVar
 from dengine import errors
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.outcomes import DEADLINE_CAUSE, OUTCOMES, Action
+from dengine._system.threads import is_exiting
 from dengine.client._cluster import ANY, SILENT_S
 from dengine.client._commands.kv import Request, reach
 from dengine.client._connection import (
@@ -362,6 +363,10 @@ class RetryLoop(Generic[T]):
             why = reason(error)
             if fallback is not None and endpoint.exists:  # as if the resolver were down
                 return fallback.reuse(now) or fallback.connect()
+            if fallback is None and is_exiting():
+                endpoint.look_up_here()
+                self.on_resolved(endpoint)
+                return None
             raise TransportError(f"cannot resolve {endpoint.host}: {why}") from None
         # If the resolver stays silent, the last addresses are used.
         usable_at = endpoint.lookup_started + self.schedule.silence_s if endpoint.exists else inf
