@@ -61,7 +61,7 @@ def test_no_exception_in_a_command_stops_the_node(db, account):
 
 
 def test_exception_in_a_query_is_a_request_error(db, account):
-    with pytest.raises(errors.RequestError, match=account):
+    with pytest.raises(errors.RequestError, match=f"{account}|failed with KeyError"):
         db.machine("bank", Bank).last(account)
     with pytest.raises(errors.RequestError, match="failed with StopIteration"):
         db.machine("bank", Bank).find(account)

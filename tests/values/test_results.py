@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import logging
 import sys
 import typing
 import weakref
@@ -191,7 +192,8 @@ def test_an_iterator_in_a_model_is_not_used_up(store, codec):
 
 
 def test_a_result_that_is_not_cached_is_freed_without_a_collection(store, monkeypatch):
-    monkeypatch.setattr("dengine.cache._memoize.log.disabled", True)  # pytest keeps the records
+    # pytest would keep the records.
+    monkeypatch.setattr(logging.getLogger("dengine.cache"), "disabled", True)
 
     @dengine.Cache(store).memoize(key=str)
     def rate() -> Rate:

@@ -1,13 +1,7 @@
 from collections.abc import Callable
-from typing import Protocol, type_check_only
+from typing import Any
 
 from dengine._core.node.driver import Driver
-
-@type_check_only
-class Writer(Protocol):
-    written: int
-    def takes_puts(self, reserved: int, /) -> bool: ...
-    def is_stuck(self) -> bool: ...
 
 class WriteAudit:
     """Calls `record(token, address, revision, changes, is_retry, has_put)` for an applied write.
@@ -24,5 +18,5 @@ class WriteAudit:
         prefixes: tuple[bytes, ...],
         current: Callable[[], tuple[str, str]],
         record: Callable[[str, str, int, list[tuple[bytes | None, bytes | None]], bool, bool], int],
-        writer: Writer,
+        writer: Any,  # an AuditWriter
     ) -> None: ...

@@ -6,6 +6,7 @@ command is applied exactly once if acknowledged and at most once if its outcome 
 
 from __future__ import annotations
 
+import logging
 import math
 import random
 from collections import Counter
@@ -17,11 +18,11 @@ import dengine
 from dengine._core.calls.machine_loop import CommandContext
 from dengine._core.calls.machines import attach_runner, build_command, get_machine_log
 from dengine._machines.runner import Runner
-from dengine._machines.state import log
 from dengine._machines.versions import key_of
 from tests.campaigns.sim.checks import Violation
 from tests.campaigns.sim.history import OK, UNKNOWN, Replay
 
+log = logging.getLogger("dengine.machines")
 MS = 1000
 SAVED_BYTES = 1500  # of commands, before the state is saved and they are dropped
 ROUNDS = 10_000
