@@ -2,10 +2,10 @@
 
 import os
 import re
-import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
+from dengine import _later as later
 from dengine._system.text import File, decode, read_bytes
 from dengine._system.unpatched import open
 from dengine.errors import ConfigError
@@ -48,7 +48,7 @@ def pem_path(file: str, advice: str) -> Iterator[str]:
             pem = read_pem(file, advice)
             if count_blocks(pem) > count_blocks(read_bytes(file, advice)):
                 try:
-                    folder = stack.enter_context(tempfile.TemporaryDirectory())
+                    folder = stack.enter_context(later.tempfile.TemporaryDirectory())
                     with open(os.path.join(folder, "pem"), "wb") as copy:
                         copy.write(pem)
                 except OSError as error:

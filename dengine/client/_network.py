@@ -9,10 +9,10 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
+import dengine
 from dengine._model.interrupts import ignoring, pass_time_limit
 from dengine._system import readiness, stdio
 from dengine._system.clock import monotonic
-from dengine._system.threads import start_thread
 from dengine._system.unix import address_of
 from dengine.client._resolver import IpAddress, Resolved, SocketAddress, resolve
 
@@ -69,7 +69,7 @@ class Lookup:
         thread = threading.Thread(
             target=self.run, args=(host, port, names, report), name="dengine-name", daemon=True
         )
-        start_thread(thread)
+        dengine._system.threads.start_thread(thread)
 
     def __del__(self) -> None:
         if self.done >= 0:

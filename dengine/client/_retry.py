@@ -26,10 +26,10 @@ from collections.abc import Callable, Collection, Generator, Sequence
 from math import inf
 from typing import Generic, TypeVar
 
+import dengine
 from dengine import errors
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.outcomes import DEADLINE_CAUSE, OUTCOMES, Action
-from dengine._system.threads import is_exiting
 from dengine.client._cluster import ANY, SILENT_S
 from dengine.client._commands.kv import Request, reach
 from dengine.client._connection import (
@@ -363,7 +363,7 @@ class RetryLoop(Generic[T]):
             why = reason(error)
             if fallback is not None and endpoint.exists:  # as if the resolver were down
                 return fallback.reuse(now) or fallback.connect()
-            if fallback is None and is_exiting():
+            if fallback is None and dengine._system.threads.is_exiting():
                 endpoint.look_up_here()
                 self.on_resolved(endpoint)
                 return None

@@ -153,7 +153,8 @@ class Engine(EngineBase, BaseEngine):
             raise TypeError("use Engine.open(directory or configuration) to create an Engine")
         if loop not in ("own", "current"):
             raise ValueError(f"loop must be 'own' or 'current', not {loop!r}")
-        later.load_features("dengine._embedded")  # a node outlives many deployments
+        for package in ("_api", "_embedded", "_values"):  # a node outlives many deployments
+            later.load_package(f"dengine.{package}", left_out=("npy",))
         self.config: configuration.Config = settings
         """The node's configuration."""
         self._own_thread = loop == "own"
