@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
+import io
 import os
 import re
 from itertools import accumulate
-
-from dengine._system.unpatched import open
 
 PROC = "/proc"
 # By file system type. Above memory.high the kernel throttles a process almost to a halt.
@@ -55,7 +54,8 @@ def directories(own: str, kind: str, mounts: list[str]) -> list[str]:
 
 
 def lines_of(name: str) -> list[str]:
-    with open(f"{PROC}/self/{name}", "rb") as file:
+    # A test may have patched `open`, and setup.py runs this file without the rest of the package.
+    with io.FileIO(f"{PROC}/self/{name}") as file:
         return os.fsdecode(file.read()).splitlines()
 
 

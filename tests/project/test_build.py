@@ -15,6 +15,7 @@ pytestmark = pytest.mark.long
 SOURCES = {
     "setup.cfg": "[options]\npackages = find:\n",
     "dengine/__init__.py": "",
+    "dengine/_later.py": "import_on_use = id\n",
     "dengine/errors.py": "ConfigError = Exception\n",
     "dengine/_core/base/__init__.py": "",
     "dengine/_core/base/number.h": "#ifndef NUMBER\n#define NUMBER 1\n#endif\n",
