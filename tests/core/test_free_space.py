@@ -132,7 +132,7 @@ def drop_entries(c, free, writes):
     for n in range(writes):
         assert wait_for(c, c.put(leader, b"k%d" % n, rng.randbytes(500_000))) == [OK]
     c.run_for(SECOND)
-    assert c.states()[node]["disk_full"]
+    assert c.run_until(lambda: c.states()[node]["disk_full"], 2 * SECOND)  # between its retries
     assert c.states()[node]["keys"] < writes
     return node
 

@@ -37,7 +37,7 @@ FEATURES = {
     "typed": "view = db.typed(k, list[int]); await view.put('k', [1]); assert await view.get('k')",
     "typed msgpack": "await db.typed(k, codec='msgpack').put('k', {'a': 1})",
     "typed pickle": "await db.typed(k, codec='pickle').put('k', {1})",
-    "cache": "cache = dengine.AsyncCache(db, k); await cache.set('k', 1, ttl=60); await cache.get('k')",
+    "cache": "c = dengine.AsyncCache(db, k); await c.set('k', 1, ttl=60); await c.get('k')",
     "memoize": "async def f(day) -> int: return 7\n"
     f"assert await dengine.AsyncCache(db, k).memoize(ttl=60)(f)({DAY}) == 7",
     "error": "try: await db.put(k, 'v', if_revision=1)\nexcept dengine.errors.ConflictError: pass",

@@ -171,7 +171,7 @@ def frozen(feature):
 
 
 def prepare():
-    """Load what all processes but the first need anyway, which makes the test several times faster."""
+    """Load what the remaining processes need anyway, which makes the test several times faster."""
     use = Use("open")
     exec(f"{'async ' if KIND in ASYNC else ''}def use(db, k): pass", use.names)
     use()
