@@ -6,6 +6,9 @@ shapes          which arguments and fields a command can decode
 serialization   the default `save` and `load`
 command_results results, errors, and the result cache for retries
 sources         hashes of the machines' source code
+mentions        the globals and attributes in a piece of syntax
+uses            which definitions of its module a command uses
+edits           whether two programs have the same code for a command
 versions        what the nodes' programs announce, and which commands all can run
 state           a node's machines and their replicated metadata
 runner          running commands in log order, rollback and saving

@@ -88,7 +88,7 @@ class Machine:
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
-        sources.modules[cls] = sources.read_module(cls)
+        sources.remember(cls)
 
     @property
     def now(self) -> datetime:
@@ -237,8 +237,8 @@ def command(
             or behavior change, and keep the old code under `@NAME.was(OLD_VERSION)`.
         formerly: The previous name of a renamed command, or a sequence of such names.
         retired: If true, new calls are rejected, but those that are in the log are still replayed.
-        same_effect: Declares that an edit of the method does not change what any successful call
-            does. Copy the value from the error that the edit causes.
+        same_effect: Declares that an edit of the method, or of what it uses, does not change what
+            any successful call does. Copy the value from the error that the edit causes.
     """
 
     def mark(given: Callable[Concatenate[Any, P], T]) -> Command[P, T]:

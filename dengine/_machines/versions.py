@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from dengine._machines.base import Machine
+from dengine._machines.edits import Source, source_of
 from dengine._machines.method import ENCODER, Method
 from dengine._machines.shapes import lacking, without_classes
 from dengine._machines.sources import module_hash
@@ -19,14 +20,16 @@ from dengine._machines.sources import module_hash
 ANNOUNCE = b"@announce"  # internal command: node, result of its `Versions.announcement`
 SOURCE = "@source"
 HASH = "@hash"
+USES = "@uses"
 UNDO = "@undo"
 INITIAL = ".@initial."
-MAX_ANNOUNCED_BYTES = 512 << 10  # beyond this, shapes omit their classes, to fit into a command
+MAX_ANNOUNCED_BYTES = 512 << 10  # beyond this, it omits details, to fit into a command
 
 # MACHINE.COMMAND              its versions
 # MACHINE.COMMAND/VERSION      that version's `Method.shape`
 # MACHINE.@source              since 0.9, the hash of its module, if that is known
-# MACHINE.COMMAND/VERSION@hash since 0.10, that version's `Method.source_hash`, or "" if unknown
+# MACHINE.COMMAND/VERSION@hash since 0.10, that version's `Source.hashes`, where "" is unknown
+# MACHINE.COMMAND/VERSION@uses since 0.11, that version's `Source.announced_uses`
 # MACHINE.@initial.NAME@hash   since 0.10, the hash of an attribute's initial value
 # MACHINE.@undo                since 0.10, present if it undoes refused commands
 Announcement = Mapping[str, Sequence[int | str]]
@@ -45,10 +48,11 @@ class Versions:
         self.initial = initial  # by machine name, the hashes of MACHINE.@initial.NAME
         self.sources = {name: module_hash(type(each)) for name, each in machines.items()}
         self.undoing = {name for name, each in machines.items() if not each.REFUSALS_CHANGE_NOTHING}
-        self.hashes = {
-            key.decode(): each.source_hash for key, _, each in runnable_commands(methods)
+        self.code: dict[str, Source] = {
+            key.decode(): source_of(type(machines[name]), each)
+            for key, name, each in runnable_commands(methods)
         }
-        self.hashes |= {key: hash for found in initial.values() for key, hash in found.items()}
+        self.hashes = {key: hash for found in initial.values() for key, hash in found.items()}
         self.known: dict[int, Announcement] = {}  # by node; replicated
         # Command name -> the newest version that all members support, or 0 if one lacks the
         # command. Empty until `agree` is called, and after each announcement.
@@ -68,7 +72,8 @@ class Versions:
             found[f"{machine}.{name}"] = sorted({method.version, *method.older})
             for each in (method, *method.older.values()):
                 found[key := key_of(machine, name, each.version).decode()] = each.shape
-                found[key + HASH] = [each.source_hash]
+                found[key + HASH] = self.code[key].hashes
+                found[key + USES] = self.code[key].announced_uses()
             found |= {key + HASH: [hash] for key, hash in self.initial[machine].items()}
             if machine in self.undoing:
                 found[f"{machine}.{UNDO}"] = []
@@ -76,6 +81,9 @@ class Versions:
                 found[f"{machine}.{SOURCE}"] = [self.sources[machine]]
         if len(ENCODER.encode(found)) <= MAX_ANNOUNCED_BYTES:
             return found
+        for key, source in self.code.items():
+            if key in found:
+                found[key + USES] = source.announced_uses(is_brief=True)
         return {key: without_classes(parts) for key, parts in found.items()}
 
     def is_announced(self, node: int) -> bool:
@@ -87,15 +95,24 @@ class Versions:
         return [self.known[node] for node in nodes if node in self.known]
 
     def differing(self, announcements: list[Announcement]) -> dict[str, str]:
-        """Return the hashes that these have in place of ours. An unknown one matches any."""
+        """Return the initial values and commands for which none of these programs has our code.
+
+        The value of a command is the `same_effect` that would declare the edit, up to its own hash.
+        """
         differing = {}
         for key, own in self.hashes.items():
-            found = [
-                str(hash) for each in announcements for hash in each.get(key + HASH, ()) if hash
-            ]
-            if own and found and own not in found:
+            if (found := hashes_in(announcements, key)) and own not in found:
                 differing[key] = found[0]
+        for key, source in self.code.items():
+            if edit := source.edit(hashes_in(announcements, key), uses_in(announcements, key)):
+                differing[key] = edit
         return differing
+
+    def edited_uses(self, key: str) -> list[str]:
+        """Return the names of what a command uses, and an announced program has in another form."""
+        announced = uses_in(self.known.values(), key)
+        names = {name for each in announced for name in self.code[key].differences(each)}
+        return sorted({"a decorator" if name == "@" else name.rstrip("=") for name in names})
 
     def undoes_refusals(self, machine: str, peers: list[int]) -> bool:
         key = f"{machine}.{UNDO}"
@@ -125,6 +142,14 @@ class Versions:
         self.unknown = unknown  # first, as other threads use it for the keys in `agreed`
         self.agreed = agreed
         return agreed
+
+
+def hashes_in(announcements: Iterable[Announcement], key: str) -> list[str]:
+    return [str(hash) for each in announcements for hash in each.get(key + HASH, ()) if hash]
+
+
+def uses_in(announcements: Iterable[Announcement], key: str) -> list[Sequence[int | str]]:
+    return [each[key + USES] for each in announcements if key + USES in each]
 
 
 def runnable_commands(

@@ -22,7 +22,7 @@ def as_if_killed():
 
 def declare(edited, original):
     """Give a command the `same_effect` that the error for its edit would suggest."""
-    edited.same_effect = f"{original.source_hash}-{edited.own_hash}"
+    edited.same_effect = f"{original.own_hash}-{edited.own_hash}"
 
 
 def hash_in(source, name):

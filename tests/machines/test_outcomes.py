@@ -16,15 +16,13 @@ from tests.support.processes import in_fork
 
 
 class Stock(dengine.Machine):
-    broken = False
-
     def __init__(self):
         self.items = 0
 
     @dengine.command
     def add(self) -> int:
         self.items += 1
-        if self.broken:
+        if getattr(self, "broken", False):  # a default in this class would make that an edit
             raise ImportError("no module")
         return self.items
 

@@ -12,7 +12,7 @@ import pytest
 from dengine import Client, Refused
 from tests.campaigns.rollouts.changes import ANN, CHANGES, FIELD, RECORDS
 from tests.campaigns.rollouts.nodes import install
-from tests.released.versions import OLD, PREVIOUS, THIS, Mixed, run
+from tests.released.versions import OLD, PREVIOUS, THIS, Mixed, output, run
 from tests.support.cluster import eventually, request
 
 pytestmark = pytest.mark.released(PREVIOUS)
@@ -102,17 +102,21 @@ def test_mixed_cluster_reports_only_a_real_divergence(tmp_path, is_deterministic
 
 TICKETS = """
 import dengine, pydantic
+STEP = 3
 class Wish(pydantic.BaseModel):
     number: int
     is_urgent: bool = False
 class Tickets(dengine.Machine):
     def __init__(self):
         self.sold, self.tries, self.fields = [], 0, 0
+    def is_sold_out(self, number):
+        return number % STEP == 0
     @dengine.command
     def buy(self, wish: Wish, padding: str) -> None:
+        import math
         self.tries += 1
         self.fields += len(wish.model_fields_set)
-        if wish.number % 3 == 0:
+        if self.is_sold_out(math.floor(wish.number)):
             raise dengine.Refused(f"{wish.number} is sold out")
         self.sold.append(wish.number)
     @dengine.query
@@ -121,8 +125,21 @@ class Tickets(dengine.Machine):
 """
 
 
+def declared_edit():
+    """Return TICKETS with an edit of its command, and the `same_effect` that 0.10 suggests."""
+    edited = TICKETS.replace("self.tries += 1", "self.tries = self.tries + 1")
+    program = "import sys; from dengine._machines.sources import function_hash as hash_of\n"
+    program += "print(*(hash_of(each.splitlines(True)) for each in sys.argv[1:]), sep='-', end='')"
+    commands = (each[each.index("    def buy") :] for each in (TICKETS, edited))
+    value = output(OLD, "-c", program, *commands)
+    return edited.replace("dengine.command", f'dengine.command(same_effect="{value}")')
+
+
 def test_state_machine_agrees_through_an_upgrade_and_a_rollback_under_load(tmp_path):
-    """The padding makes the nodes compare their states at each stage."""
+    """The padding makes the nodes compare their states at each stage.
+
+    Nodes 1 and 2 have a declared edit, and node 3 the original. Node 2 replays after a kill.
+    """
 
     def buy(client):
         number = next(numbers)
@@ -161,14 +178,14 @@ def test_state_machine_agrees_through_an_upgrade_and_a_rollback_under_load(tmp_p
 
     def restart_as(tree, *nodes):
         for i in nodes:
-            cluster.terminate(i)
+            (cluster.kill if i == 2 else cluster.terminate)(i)
             cluster.trees[i] = tree
             cluster.restart(i)
 
     settings = {"machines": {"tickets": "app:Tickets"}}
     cluster = Mixed(tmp_path, dict.fromkeys((1, 2, 3), OLD), settings=settings)
-    for node in cluster.nodes.values():
-        (node.directory / "app.py").write_text(TICKETS)
+    for node, source in zip(cluster.nodes.values(), [declared_edit()] * 2 + [TICKETS], strict=True):
+        (node.directory / "app.py").write_text(source)
     addresses = [f"127.0.0.1:{node.http}" for node in cluster.nodes.values()]
     numbers, sold, done = itertools.count(), [], threading.Event()
     with cluster:

@@ -20,6 +20,10 @@ class Seats(dengine.Machine):
     def __init__(self):
         self.taken = {}
 
+    def receipt(self, seat):
+        booking = self.taken[seat]
+        return {name: getattr(booking, name) for name in type(booking).__annotations__}
+
     def describe(self, seat):
         booking = self.taken[seat]
         return {"who": booking.who}
@@ -27,12 +31,12 @@ class Seats(dengine.Machine):
     @dengine.command
     def book(self, seat: str, booking: Booking) -> dict:
         self.taken[seat] = booking
-        return self.describe(seat)
+        return self.receipt(seat)
 
     @dengine.command
     def block(self, seat: str) -> dict:
         self.taken[seat] = self.taken.pop(seat)
-        return self.describe(seat)
+        return self.receipt(seat)
 
     @dengine.command
     def pad(self, text: str) -> None:
@@ -123,7 +127,7 @@ def version_2(statement: str) -> tuple[str, str]:
     def book(self, seat: str, booking: Booking) -> dict:
         {statement}
         self.taken[seat] = booking
-        return self.describe(seat)
+        return self.receipt(seat)
 
     @book.was(1)
     def book_1(self, seat: str, booking: Booking) -> dict:
@@ -140,7 +144,7 @@ def with_state_field(old: Release) -> Change:
     new = """@dengine.command(version=2)
     def book(self, seat: str, booking: dict) -> dict:
         self.taken[seat] = Booking(**booking, paid=90)
-        return self.describe(seat)
+        return self.receipt(seat)
 
     @book.was(1)
     def book_1("""
@@ -169,9 +173,30 @@ TITLED = BASE.edited(
     (BOOK, BOOK + "        booking.who = self.title + booking.who\n"),
 )
 RENAMED = [("    who: str\n", '    name: str = ""\n'), ("booking.who}", "booking.name}")]
+SIGNED = BASE.edited(
+    ("class Seats(", 'MARK = "!"\n\ndef signed(who):\n    return who + MARK\n\nclass Seats('),
+    (
+        "    def receipt(",
+        "    def name(self, who):\n        return signed(who)\n\n    def receipt(",
+    ),
+    (BOOK, BOOK + "        booking.who = self.name(booking.who)\n"),
+)
+REORDERED = "who + MARK", 'f"{who}{MARK}"'
+DECLARATION = 'command(same_effect="c50c9bff-39a400f3-39a400f3")\n    def book('  # from the error
 CHANGES = {
     "edit a comment": edit(BASE, (BOOK, BOOK + '        """Books a seat."""  # for good\n\n')),
     "edit a body": edit(BASE, (BOOK, BOOK + "        booking.who = booking.who.title()\n")),
+    "edit a method": edit(SIGNED, ("return signed(who)", "return signed(who.title())")),
+    "edit a function": edit(SIGNED, ("who + MARK", "MARK + who")),
+    "edit a function, declared": edit(SIGNED, REORDERED, ("command\n    def book(", DECLARATION)),
+    "edit a constant": edit(SIGNED, ('"!"', '"?"')),
+    "edit a class": edit(
+        BASE, ("who: str\n", "who: str\n    def __post_init__(self):\n        self.who += ''\n")
+    ),
+    "reformat a function": edit(SIGNED, ("return who + MARK", "return (\n who\n + MARK)  # loud")),
+    "add a function": edit(SIGNED, ("def signed(", "def other():\n    return MARK\n\ndef signed(")),
+    "edit a query": edit(BASE, ("for seat in self.taken}", "for seat in sorted(self.taken)}")),
+    "edit a method of a query": edit(BASE, ('{"who": booking.who}', "dict(who=booking.who)")),
     "change an initial value": edit(TITLED, ('"dr "', '"prof "')),
     **{f"rename {name} field": edit(old, *RENAMED) for name, old in RECORDS.items()},
     "fix an exception": FIX,
