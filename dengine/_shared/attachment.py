@@ -13,9 +13,9 @@ import sys
 import threading
 import time
 import weakref
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import dengine
 from dengine import _later as later
@@ -107,10 +107,10 @@ class Attachment(Pool):
         self.has_lost_writes = False
         self.was_open_at_exit = False
         # By machine, the hashes of its code in the node and in the first node; see machine_code.py.
-        self.code: dict[str, dict[str, str]] = {}
+        self.code: dict[str, dict[str, Any]] = {}
         self.first_code = self.code
         # By machine and class: the `code` that they were compared with, and the refused methods.
-        self.checked: dict[tuple[str, type | None], tuple[object, Collection[str]]] = {}
+        self.checked: dict[tuple[str, Any], tuple[object, Mapping[str, str]]] = {}
         self.reload_error = ""
         self.found: os.stat_result | None = None  # the directory, when this handle first saw it
         with suppress(OSError):  # the kernel lets a read-only mount connect to a socket
@@ -278,6 +278,8 @@ class Attachment(Pool):
         if not self.usable:  # closed meanwhile
             self._replace_node(NodeMemory())
             raise self.closed_error()
+        if self.checked:
+            dengine._shared.machine_code.send_refusals(self, link)
         return link
 
     def _adopt(self, welcome: Welcome) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -84,6 +85,31 @@ def test_new_workers_restart_the_helper_once(start, tmp_path, source):
     assert (tmp_path / "data/node.log").read_text().count("stopping") == 1
 
 
+@pytest.mark.parametrize("source", [EDITED, OLD.replace("100", "120")], ids=["body", "constant"])
+@pytest.mark.parametrize("start", ["in its own directory"], indirect=True)
+@pytest.mark.parametrize("is_installed_late", [False, True])
+def test_old_job_does_not_leave_new_workers_with_its_commands(
+    start, tmp_path, source, is_installed_late
+):
+    (previous := tmp_path / f"app{hash(OLD)}").mkdir()
+    (previous / "shop.py").write_text(OLD)
+    new = start(source)
+    assert new("orders.buy()") == "120"
+    if is_installed_late:  # as when the job's image is pulled
+        os.utime(previous / "shop.py", (0, 0))
+    assert start(OLD)("orders.total()") == "120"
+    for error in ("NotProposedError", "ConfigError"):  # the first call is sent to the old helper
+        assert re.match(f"{error}.*other code for orders.buy", new("orders.buy()"))
+    assert new("store.put('key', 'value')") == "1"
+    assert [ask("orders.buy()") for ask in (start(source), new)] == ["120"] * 2
+    assert new("orders.total()") == "360"
+
+
+def test_rollback_restarts_the_helper(start):
+    for source, price in ((OLD, "100"), (EDITED, "120"), (OLD, "100")):
+        assert start(source)("orders.buy()") == price
+
+
 def test_idle_old_worker_restarts_the_new_code(start):
     old, new = start(OLD), start(OLD.replace("100", "120"))
     assert new("orders.buy()") == "120"
@@ -106,8 +132,9 @@ def test_helper_stays_if_the_new_code_cannot_start(start):
     assert (new("store.put('key', 'value')"), old("orders.total()")) == ("1", "100")
 
 
-def test_connect_restarts_no_helper_and_calls_no_old_code(start):
-    old, new = start(OLD), start(EDITED, CONNECT)
+@pytest.mark.parametrize("source", [EDITED, OLD.replace("100", "120")], ids=["body", "constant"])
+def test_connect_restarts_no_helper_and_calls_no_old_code(start, source):
+    old, new = start(OLD), start(source, CONNECT)
     assert "other code for orders.buy" in new("orders.buy()")
     assert (new("store.put('key', 'value')"), old("orders.buy()")) == ("1", "100")
 
