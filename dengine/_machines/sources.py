@@ -82,7 +82,10 @@ def function_in(lines: list[str]) -> ast.FunctionDef | None:
 
 def function_hash(lines: list[str]) -> str:
     """Hash the parameters and body of the function that begins `lines`. Return "" if unknown."""
-    return hashes_of(function_in(lines))[0]
+    with suppress(*UNPARSABLE):
+        if function := function_in(lines):
+            return syntax_hash(outline([function.args, function.body]))
+    return ""
 
 
 def hashes_of(tree: object) -> tuple[str, ...]:
