@@ -26,6 +26,7 @@ from dengine._digest import blake2b
 from dengine._machines import serialization
 from dengine._machines.base import Machine, attachment, methods
 from dengine._machines.command_results import MAX_ERROR_CHARS, Entry, ResultCache, Typed, describe
+from dengine._machines.initial import keep_original, load_anew
 from dengine._machines.method import DECODER, ENCODER, Method
 from dengine._machines.shapes import lacking
 from dengine._machines.verdicts import CONFIRM, OUTCOMES, PIECE, REQUEST, VOTE
@@ -139,6 +140,7 @@ class MachineSet:
             if type(machine).save is Machine.save
         }
         for machine in machines.values():
+            keep_original(machine, machines.values())
             attachment(machine).context = self.context
         self.node = 0  # this node's ID
         self.peers: Callable[[], list[int]] = list  # returns the other members' IDs
@@ -365,7 +367,7 @@ class MachineSet:
         """Return the keys of the initial values that stand in for something that was not saved."""
         token = serialization.reading.set(found := serialization.Reading(defaults))
         try:
-            self.machines[name].load(self.initial[name] if data is None else data)
+            load_anew(self.machines[name], self.initial[name] if data is None else data)
         except (Exception, SystemExit) as error:
             pass_interrupt(error)
             raise FormatError(
@@ -501,7 +503,7 @@ def reset(machine: Machine, name: str) -> bytes:
             "first, or create a separate object"
         )
     if known.context is not None:
-        machine.load(known.initial)
+        load_anew(machine, known.initial)
     return known.initial
 
 
