@@ -59,6 +59,7 @@ BUSY_S = 0.01  # of commands and queries, after which a node that serves clients
 MAX_PAUSE_S = 0.1  # for that
 VERSIONS_TTL_S = 1.0  # how long the agreed command versions are cached
 ANNOUNCE_RETRY_S = 0.5
+LAST_OUTCOMES_S = 1.0  # how long a member that stops waits to learn them
 TICK_S = 0.25  # timer interval while an outcome is not final
 WAITING = "this node's state machines are waiting for the other nodes"
 NOT_RUN = -1  # in place of `Runner.resets`, which it never equals, so that a query is tried again
@@ -115,6 +116,7 @@ class AsyncRunner:
         self.busy_s = 0.0  # see `yield_to_node`
         self.refusing = False  # the runner is stuck, and will be for a while
         self.has_caught_up = False  # it has run all committed commands, at some time
+        self.needs_snapshot = False  # `finish` has saved a state, which is not on disk yet
         self.is_reading_log = True  # no command runs yet, since a later state may replace it
         self.initial_state: list[bytes] = []  # a single node logs it with its first command
         self.scheduled = False  # a call to `step` is pending
@@ -213,20 +215,48 @@ class AsyncRunner:
     async def finish(self, seconds: float) -> None:
         """Call this before closing, once no new calls arrive.
 
-        A single node logs its state, so that the next program need not run any earlier command.
+        It saves the state, so that the next program need not run any earlier command.
         """
         await self.finish_calls(seconds)
-        if self.ended or self.error or not (self.is_single and self.loop.is_running()):
+        if self.ended or self.error or not (self.engine.reference and self.loop.is_running()):
             return
-        if self.engine.reference and self.runner.has_new_commands(get_machine_log(self.driver)):
-            try:
-                async with asyncio.timeout(seconds):
-                    await self.wait_settled(get_machine_log(self.driver).count)
-                    await self.in_loop(self.step)  # that loop may be blocked
-                for piece in await self.in_loop(self.runner.pieces_for_next_start):
-                    await self.agreement.append(piece)
-            except (Error, TimeoutError) as error:
-                log.warning("the state machines were not saved before closing: %r", error)
+        try:
+            await (self.log_state(seconds) if self.is_single else self.save_locally(seconds))
+        except (Error, TimeoutError) as error:
+            log.warning("the state machines were not saved before closing: %r", error)
+
+    async def log_state(self, seconds: float) -> None:
+        """Append the state of a single node to its log."""
+        if self.runner.has_new_commands(get_machine_log(self.driver)):
+            async with asyncio.timeout(seconds):
+                await self.wait_settled(get_machine_log(self.driver).count)
+                await self.in_loop(self.step)  # that loop may be blocked
+            for piece in await self.in_loop(self.runner.pieces_for_next_start):
+                await self.agreement.append(piece)
+
+    async def save_locally(self, seconds: float) -> None:
+        """Save the state of a member for a last snapshot, which needs no majority, and end."""
+        runner = self.runner
+
+        def save() -> None:
+            self.step()
+            is_new = runner.has_new_commands(get_machine_log(self.driver))
+            if (is_new or any(runner.unsaved.values())) and not (self.ended or self.error):
+                self.needs_snapshot = runner.save_settled()
+            self.end()  # the next start would have to run any later command again
+
+        if not self.has_caught_up:  # its program may not be one that the others accept
+            return
+        async with asyncio.timeout(seconds):
+            await self.in_loop(self.step)  # that loop may be blocked
+        count = get_machine_log(self.driver).count
+        if runner.settled < count:  # another node may have acknowledged these
+            with contextlib.suppress(Error, TimeoutError):
+                async with asyncio.timeout(LAST_OUTCOMES_S):
+                    await self.wait_settled(count)
+        await self.in_loop(save)
+        if runner.needed:
+            raise UnavailableError(WAITING)
 
     async def save(self) -> None:
         """Replace the commands so far by the saved state, so that a snapshot can omit them."""

@@ -602,6 +602,14 @@ class Runner(MachineSet):
         if (state := self.try_save(self.dump)) is not None:
             self.add_save(Save(self.number, state, self.copy_decimal_context()))
 
+    def save_settled(self) -> bool:
+        """Replace the commands whose outcomes are final by a state. Return whether that worked."""
+        if self.needed or (state := self.try_save(partial(self.at_settled, self.dump))) is None:
+            return False
+        self.saves = [Save(self.settled, state, self.copy_decimal_context())]
+        self.compact()
+        return True
+
     def add_save(self, save: Save) -> None:
         assert self.machine_log is not None
         self.save_error = ""

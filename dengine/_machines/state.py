@@ -230,6 +230,12 @@ class MachineSet:
             for key, hash in versions.differing(versions.of(self.peers())).items()
             if INITIAL not in key or own.get(key + HASH) != [versions.hashes[key]]
         }
+        # A peer that announces a new initial value may have saved the old one, and still use it.
+        differing |= {
+            key: hash
+            for key, hash in versions.differing([own]).items()
+            if INITIAL in key and any(key + HASH in each for each in versions.of(self.peers()))
+        }
         for message in self.edits(differing).values():
             raise FormatError(message)
 

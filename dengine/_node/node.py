@@ -11,6 +11,7 @@ import logging
 import math
 from typing import TYPE_CHECKING, Protocol
 
+from dengine._core.calls.machines import get_machine_log
 from dengine._core.node import control, status
 from dengine._node import served
 from dengine._node.connections import NUMBER, Connections
@@ -47,6 +48,8 @@ TICK_S = 0.02  # pre-votes are staggered by 20 ms, and heartbeats are 100 ms apa
 CHECK_S = 0.25  # interval between checks of the connections
 EMPTY_CHECKS = 12  # checks for which an empty node waits for a leader before it warns
 CATCH_UP_S = 10.0  # how long a node that has started waits for its state machines to be ready
+LAST_SNAPSHOT_S = 10.0  # how long a node that stops waits for its snapshot,
+LAST_SNAPSHOT_BYTES_PER_S = 10 << 20  # plus the time to write it at this rate
 TLS_RELOAD_S = 10.0  # interval between checks for changed TLS files
 
 
@@ -54,6 +57,7 @@ class Machines(Protocol):
     """The interface of the application's state machines that a node uses."""
 
     has_caught_up: bool  # they have run all committed commands, at some time since the start
+    needs_snapshot: bool  # they have saved their state for the next start
 
     def attach(self, driver: Driver) -> None: ...
     async def save(self) -> None: ...
@@ -90,6 +94,7 @@ class Node:
         self._wakeup: Wakeup | None = None
         self._closed = False
         self._snapshot_requests: dict[asyncio.Future[None], SnapshotRequest] = {}
+        self._machines_on_disk = 0  # the last command in the state of a requested snapshot
         self._last_role = (0, 0, "")  # term, leader and role
         self.identity = identity_of(config)
         with opening(config.cluster.db_root_dir):
@@ -152,6 +157,14 @@ class Node:
 
     async def close(self) -> None:
         """Stop the node and sync the log. Safe to call more than once."""
+        try:
+            if self._machines is not None and self._machines.needs_snapshot:
+                self._machines.needs_snapshot = False
+                await self._take_last_snapshot()
+        finally:
+            await self._close()
+
+    async def _close(self) -> None:
         for timer in self._timers.values():
             timer.cancel()
         self._close_connections()
@@ -358,10 +371,27 @@ class Node:
             )
         if self._machines is not None:
             await self._machines.save()
+        await self._write_snapshot()
+
+    async def _take_last_snapshot(self) -> None:
+        """Put the state that the machines have saved on disk. Otherwise this is like a crash."""
+        if self._closed or get_machine_log(self.driver).state_number == self._machines_on_disk:
+            return
+        seconds = LAST_SNAPSHOT_S + status.next_snapshot(self.driver) / LAST_SNAPSHOT_BYTES_PER_S
+        try:
+            async with asyncio.timeout(seconds):
+                await self._write_snapshot(is_outdated=True)
+        except (StorageError, TimeoutError) as error:
+            log.warning("the state machines were not saved before closing: %r", error)
+
+    async def _write_snapshot(self, is_outdated: bool = False) -> None:
+        report, saved = status.report(self.driver), get_machine_log(self.driver).state_number
         ended: asyncio.Future[None] = self.loop.create_future()
-        self._snapshot_requests[ended] = SnapshotRequest(self.driver, self.files)
+        self._snapshot_requests[ended] = SnapshotRequest(self.driver, self.files, is_outdated)
         ended.add_done_callback(self._snapshot_requests.pop)
         await ended
+        if report["snapshot"] < report["applied"]:  # or it has kept the one that it had
+            self._machines_on_disk = saved
 
     def _check_snapshot_requests(self) -> None:
         for ended, request in self._snapshot_requests.items():

@@ -23,11 +23,13 @@ def newest_snapshot(driver: Driver) -> str:
 class SnapshotRequest:
     """A request for a snapshot of the applied state. The caller must keep the driver running."""
 
-    def __init__(self, driver: Driver, files: Files) -> None:
+    def __init__(self, driver: Driver, files: Files, is_outdated: bool = False) -> None:
+        """With `is_outdated`, a snapshot that has all applied entries already is replaced."""
         self._driver = driver
-        is_missing = False
+        report = status.report(driver)
+        is_missing = is_outdated and report["snapshot"] == report["applied"]
         with ignoring(OSError):  # the directory may have been closed
-            is_missing = bool(name := newest_snapshot(driver)) and not files.stat(name)
+            is_missing |= bool(name := newest_snapshot(driver)) and not files.stat(name)
         written, self._failed = self._counts()
         self._written = written + is_missing  # a replacement may have the same index
         self._target = control.request_snapshot(driver, is_missing)
