@@ -14,7 +14,7 @@ from types import MemberDescriptorType, MethodType
 from typing import Any
 
 from dengine._machines.base import Machine
-from dengine._model.interrupts import ignoring
+from dengine._model.interrupts import ignoring, pass_interrupt
 
 
 class Original:
@@ -22,6 +22,7 @@ class Original:
 
     def __init__(self, machine: Machine, others: Iterable[Machine]) -> None:
         self.is_used = False
+        self.assigned: dict[str, int] = {}  # by the application later on: name -> id of the value
         self.stand_in = object()  # for the machine, which this must not keep alive
         self.others = [weakref.ref(each) for each in others if each is not machine]
         slots = {}
@@ -35,6 +36,7 @@ class Original:
 
     def restore(self, machine: Machine) -> None:
         attributes, slots, items = self.copied(self.contents, self.stand_in, machine)
+        attributes |= {k: v for k, v in vars(machine).items() if self.assigned.get(k) == id(v)}
         vars(machine).clear()
         vars(machine).update(attributes)
         for slot in slots_of(machine):
@@ -63,12 +65,33 @@ class Original:
         return [{key: copy(value) for key, value in part.items()} for part in parts]
 
 
+class Assignments:
+    """Notices what the application assigns to a machine between commands, which is not state."""
+
+    def __init__(self, machine: Machine) -> None:
+        self.machine = machine
+        self.seen = vars(machine).copy()  # the runner renews this after its own work
+
+    def note(self) -> None:
+        attributes, seen = vars(self.machine), self.seen
+        try:
+            if attributes == seen:  # this is quick, since it compares identities first
+                return
+        except Exception as error:  # from comparing arrays, for example
+            pass_interrupt(error)
+        originals[id(self.machine)].assigned |= {
+            name: id(value)
+            for name, value in attributes.copy().items()
+            if name not in seen or seen[name] is not value
+        }
+
+
 originals: dict[int, Original] = {}  # keyed by id(), as machines need not be hashable
 
 
 def keep_original(machine: Machine, others: Iterable[Machine]) -> None:
-    """Call this before the first `load`. The default one replaces all attributes anyway."""
-    if type(machine).load is not Machine.load and id(machine) not in originals:
+    """Call this before the first `load`."""
+    if id(machine) not in originals:
         originals[id(machine)] = Original(machine, others)
         weakref.finalize(machine, originals.pop, id(machine)).atexit = False
 

@@ -26,7 +26,7 @@ from dengine._digest import blake2b
 from dengine._machines import serialization
 from dengine._machines.base import Machine, attachment, methods
 from dengine._machines.command_results import MAX_ERROR_CHARS, Entry, ResultCache, Typed, describe
-from dengine._machines.initial import keep_original, load_anew
+from dengine._machines.initial import Assignments, keep_original, load_anew
 from dengine._machines.method import DECODER, ENCODER, Method
 from dengine._machines.shapes import lacking
 from dengine._machines.verdicts import CONFIRM, OUTCOMES, PIECE, REQUEST, VOTE
@@ -75,6 +75,8 @@ def deterministic(method: F) -> F:
         if self.context.running:
             return method(self, *args)
         callers = decimal.getcontext()
+        for each in self.assignments:
+            each.note()
         try:
             self.context.running = True
             decimal.setcontext(self.decimal_context)
@@ -82,6 +84,8 @@ def deterministic(method: F) -> F:
             self.keep_decimal_context()
             return result
         finally:
+            for each in self.assignments:
+                each.seen = vars(each.machine).copy()
             self.context.running = False
             decimal.setcontext(callers)
 
@@ -139,8 +143,11 @@ class MachineSet:
             for name, machine in machines.items()
             if type(machine).save is Machine.save
         }
+        self.assignments: list[Assignments] = []
         for machine in machines.values():
-            keep_original(machine, machines.values())
+            if type(machine).load is not Machine.load:  # that one replaces all attributes
+                keep_original(machine, machines.values())
+                self.assignments.append(Assignments(machine))
             attachment(machine).context = self.context
         self.node = 0  # this node's ID
         self.peers: Callable[[], list[int]] = list  # returns the other members' IDs

@@ -82,6 +82,14 @@ def test_undo_and_second_use_of_the_object_add_nothing(tmp_path, kind):
         assert place(engine, "", "pot", "") == ["tea", "cup", "pot"]
 
 
+def test_undo_keeps_what_the_application_has_assigned(tmp_path):
+    machine = Orders()
+    with dengine.open(tmp_path, machines={"orders": machine}) as store:
+        machine.store = store
+        assert place(store, "tea", "", "") == ["tea"]
+        assert machine.store is store
+
+
 def test_undo_keeps_locks_callbacks_and_other_machines(tmp_path):
     listener, other = Orders(), Orders()
     machine = Connected(listener.save, other)
