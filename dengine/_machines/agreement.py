@@ -10,15 +10,23 @@ import contextlib
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
-from dengine._core.calls.machines import build_command
+from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.machines import build_command, propose_once
+from dengine._core.node.status import report
 from dengine._machines.method import ENCODER
 from dengine._machines.runner import Runner
 from dengine._machines.state import log
 from dengine._machines.verdicts import REQUEST
+from dengine._machines.versions import ANNOUNCE
 from dengine._system.reasons import summary
 from dengine.errors import Error, NoSpaceError
 
+if TYPE_CHECKING:
+    from dengine._core.node.driver import Driver
+
+ANNOUNCE_RETRY_S = 0.5
 POLL_S = 0.005  # interval when polling for the runner's progress
 SILENT_S = 1.0  # after this long without an outcome, any node records one
 STUCK_S = 5.0  # after this long, callers stop waiting for a final outcome
@@ -142,6 +150,19 @@ class Agreement:
         if self.caught_up:  # older commands may have run under another program
             with contextlib.suppress(RuntimeError):
                 self.loop.call_soon_threadsafe(send)
+
+
+async def withdraw(driver: Driver, has_announced: Callable[[], bool]) -> None:
+    """Announce that this node has no commands. Call this in the node's loop."""
+    engine = EngineBase()
+    engine._attach(driver, asyncio.get_running_loop(), STUCK_S, "linearizable")
+    args = ENCODER.encode((report(driver)["node_id"], {}))
+    while has_announced() and engine.is_open:
+        try:
+            await engine._pin()  # if a later command stops this node, the others must go on
+            await propose_once(engine, build_command(ANNOUNCE, args))
+        except Error:
+            await asyncio.sleep(ANNOUNCE_RETRY_S)
 
 
 def pause_after_copy(size: int) -> float:

@@ -9,10 +9,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import decimal
+import math
 import sys
 import threading
 import time
 import weakref
+from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -29,7 +31,7 @@ from dengine._core.calls.machines import (
     stop_node,
 )
 from dengine._core.node.status import has_writes, report
-from dengine._machines.agreement import POLL_S, STUCK_S, Agreement
+from dengine._machines.agreement import ANNOUNCE_RETRY_S, POLL_S, STUCK_S, Agreement
 from dengine._machines.base import Machine
 from dengine._machines.command_results import outcome_unknown, run_query
 from dengine._machines.divergence import DivergenceDetector
@@ -58,7 +60,7 @@ SLICE_S = 0.005  # run commands this long before yielding to the event loop
 BUSY_S = 0.01  # of commands and queries, after which a node that serves clients gets the GIL
 MAX_PAUSE_S = 0.1  # for that
 VERSIONS_TTL_S = 1.0  # how long the agreed command versions are cached
-ANNOUNCE_RETRY_S = 0.5
+ANNOUNCE_WAIT_S = 3.0  # how long a new command waits for a member that has announced nothing
 LAST_OUTCOMES_S = 1.0  # how long a member that stops waits to learn them
 TICK_S = 0.25  # timer interval while an outcome is not final
 WAITING = "this node's state machines are waiting for the other nodes"
@@ -126,6 +128,8 @@ class AsyncRunner:
         self.chosen: dict[tuple[str, Method], tuple[bytes, Method]] = {}
         self.agreed: dict[str, int] = {}
         self.fresh_until = 0.0
+        self.members: list[int] = []  # for which those versions were agreed
+        self.delayed: dict[asyncio.AbstractEventLoop, deque[DelayedCommand]] = {}
         self.announcing: asyncio.Task[None] | None = None
         self.timer: asyncio.TimerHandle | None = None
         self.error: Exception | None = None  # the error that stopped the node
@@ -284,7 +288,7 @@ class AsyncRunner:
         end = time.monotonic() + seconds
         was_busy = True
         while time.monotonic() < end and not self.ended and self.loop.is_running():
-            is_busy = bool(self.results) or has_writes(self.driver)
+            is_busy = bool(self.results or self.delayed) or has_writes(self.driver)
             if not (is_busy or was_busy):  # in between, a result may be on its way to this loop
                 return
             was_busy = is_busy
@@ -439,9 +443,12 @@ class AsyncRunner:
         self.step()
 
     # ------------------------------------------------------------------------ commands and queries
-    def choose_version(self, machine: str, method: Method) -> tuple[bytes, Method]:
+    def choose_version(
+        self, machine: str, method: Method, may_wait: bool = True
+    ) -> tuple[bytes, Method] | None:
         """Return the key and method of the newest version of a command that all members support.
 
+        Return None if that is not known yet, and the caller `may_wait` in `wait_for_members`.
         Raise RequestError if there is none, and NotProposedError if this node cannot run commands.
         """
         if self.refusing:
@@ -453,11 +460,13 @@ class AsyncRunner:
             pieces, self.initial_state = self.initial_state, []
             for piece in pieces:
                 self.agreement.append(piece).add_done_callback(lambda sent: sent.exception())
-            self.fresh_until = time.monotonic() + VERSIONS_TTL_S
-            self.chosen = {}
-            agreed = self.agreed = self.versions.agree(self.node, members(self.driver))
+            agreed = self.agree()
         if (found := self.chosen.get((machine, method))) is not None:
             return found
+        if self.members != members(self.driver):
+            agreed = self.agree()
+        if may_wait and not (self.has_caught_up or self.is_single):
+            return None
         for name in (method.name, *method.formerly):
             if version := agreed.get(f"{machine}.{name}"):
                 found = key_of(machine, name, version), method.older.get(version, method)
@@ -465,10 +474,57 @@ class AsyncRunner:
                     raise failure("PROPOSED_NOTHING", what=WAITING)
                 self.chosen[machine, method] = found
                 return found
+        if may_wait and self.has_silent_peer():
+            return None
         raise RequestError(
             f"not all nodes have a version of {machine}.{method.name} that this "
             "program supports; retry once all nodes run the new program"
         )
+
+    def agree(self) -> dict[str, int]:
+        self.fresh_until = time.monotonic() + VERSIONS_TTL_S
+        self.chosen = {}
+        self.members = members(self.driver)
+        self.agreed = agreed = self.versions.agree(self.node, self.members, self.runner.used)
+        return agreed
+
+    def has_silent_peer(self) -> bool:
+        """Return whether one has announced nothing, since it is new or has no machines."""
+        return any(each not in self.versions.known for each in self.runner.peers())
+
+    async def wait_for_members(
+        self,
+        machine: str,
+        method: Method,
+        timeout: float | None,  # noqa: ASYNC109
+    ) -> None:
+        """Catch up with the log, and give new members some time to announce a command."""
+        runner = self.runner
+        names = [f"{machine}.{name}" for name in (method.name, *method.formerly)]
+
+        async def announced() -> None:
+            while True:
+                settled, is_silent = runner.settled, self.has_silent_peer()
+                if any(map(self.agree().get, names)) or not is_silent:
+                    return
+                await self.wait_settled(settled + 1)
+
+        try:
+            async with asyncio.timeout(timeout):
+                await self.engine.get()._pin(consistency="linearizable", timeout=timeout)
+                await self.wait_settled(get_machine_log(self.driver).count)
+                with contextlib.suppress(TimeoutError):  # `choose_version` then rejects it
+                    async with asyncio.timeout(min(ANNOUNCE_WAIT_S, (timeout or math.inf) / 2)):
+                        await announced()
+        except (UnavailableError, TimeoutError):
+            raise failure("PROPOSED_NOTHING", what=WAITING) from None
+
+    def submit_delayed(self, may_wait: bool = True) -> None:
+        """Submit this loop's delayed commands that need no longer wait, to keep them in order."""
+        queue = self.delayed.get(asyncio.get_running_loop())
+        with contextlib.suppress(Error):  # the command's task raises that again
+            while queue and queue[0].submit(may_wait):
+                pass
 
     async def call(
         self,
@@ -492,7 +548,11 @@ class AsyncRunner:
             return await self.read(
                 method, machine, method.from_json(args, named), consistency, timeout
             )
-        key, method = self.choose_version(machine, method)
+        may_wait = True
+        while (found := self.choose_version(machine, method, may_wait)) is None:
+            await self.wait_for_members(machine, method, timeout)
+            may_wait = False
+        key, method = found
         payload = build_command(
             key,
             method.encode(method.from_json(args, named), {}, self.versions.unknown[key]),
@@ -611,7 +671,68 @@ class AsyncRunner:
         try:
             return await waiter
         finally:
+            self.waiting.pop(waiter, None)  # if it was cancelled
             del waiter  # it holds the exception, whose traceback holds this frame
+
+
+class DelayedCommand:
+    """A local call of a command that has to wait in `wait_for_members`."""
+
+    def __init__(
+        self,
+        runner: AsyncRunner,
+        machine: str,
+        method: Method,
+        args: Sequence[object],
+        named: Mapping[str, object],
+        timeout: float | None,
+    ) -> None:
+        self.runner = runner
+        self.machine = machine
+        self.method = method
+        self.args = args
+        self.named = named
+        self.timeout = timeout
+        self.data = method.encode(args, named)  # now, since the caller may change the arguments
+        self.result: Awaitable[object] | None = None  # once it is submitted
+        self.loop = asyncio.get_running_loop()
+        runner.delayed.setdefault(self.loop, deque()).append(self)
+
+    async def run(self) -> object:
+        try:
+            await self.runner.wait_for_members(self.machine, self.method, self.timeout)
+            self.runner.submit_delayed(may_wait=False)
+            self.submit(may_wait=False)
+        except Error:
+            if self.result is None:  # a later call may have submitted it
+                raise
+        finally:
+            if self.result is None:
+                self.leave_queue()
+        assert self.result is not None
+        try:
+            return await self.result
+        finally:
+            self.result = None  # it holds the exception, whose traceback holds this frame
+
+    def submit(self, may_wait: bool) -> bool:
+        """Submit the command if its version is known, and return whether it is submitted."""
+        runner, method = self.runner, self.method
+        if self.result is None and (found := runner.choose_version(self.machine, method, may_wait)):
+            key, chosen = found
+            unknown = runner.versions.unknown[key]
+            if unknown or chosen is not method:
+                self.data = chosen.encode(self.args, self.named, unknown)
+            command = build_command(key, self.data)
+            self.result = propose(runner.engine.get(), runner.results, command, self.timeout)
+            self.leave_queue()
+        return self.result is not None
+
+    def leave_queue(self) -> None:
+        queue = self.runner.delayed[self.loop]
+        queue.remove(self)
+        if not queue:
+            del self.runner.delayed[self.loop]
 
 
 class AsyncCalls:
@@ -637,7 +758,12 @@ class AsyncCalls:
         machine = self._name
 
         def call(*args: object, timeout: float | None = None, **named: object) -> Awaitable[object]:
-            key, chosen = runner.choose_version(machine, method)
+            if runner.delayed:
+                runner.submit_delayed()
+            if (found := runner.choose_version(machine, method)) is None:
+                delayed = DelayedCommand(runner, machine, method, args, named, timeout)
+                return asyncio.shield(delayed.run())  # cancelling only discards the result
+            key, chosen = found
             data = chosen.encode(args, named, runner.versions.unknown[key])
             return propose(engine, results, build_command(key, data), timeout)
 

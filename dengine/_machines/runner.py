@@ -245,12 +245,10 @@ class Runner(MachineSet):
                 self.position = 0
                 if not self.batch:
                     break
-            # Without handlers, the compiled loop leaves every command to `finish_command`.
-            handlers = {} if self.check_refusals else self.handlers
             self.position, reason = self.context.run(
                 self.batch,
                 self.position,
-                handlers,
+                self.compiled_handlers,  # it leaves any other command to `finish_command`
                 awaited,
                 self.held,
                 for_caller,
@@ -280,6 +278,7 @@ class Runner(MachineSet):
         verdict = self.verdicts.failed.get(number)
         recorded = None if verdict is None else verdict.raised
         key, _, _ = self.context.enter(command)
+        self.note_use(key)
         value: Any = self.context.error
         self.context.error = None
         if recorded is Raised.UNDONE:  # only its caller needs it to run, for the message

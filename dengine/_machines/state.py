@@ -13,7 +13,7 @@ import decimal
 import os
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial, wraps
 from operator import attrgetter
@@ -47,6 +47,7 @@ SAVE_RETRY_S = 10.0  # delay after a failed save
 FORMAT = 1  # of `SavedState`
 UNUSED = b"\0initial"  # follows an automatically saved initial state; `Machine.load` ignores it
 NOTES = "\0notes"  # they are saved like an unused machine, and are not compared
+USED = "\0used"  # this entry of `Notes.defaults`, which 0.10 ignores, has the used command keys
 REMOVED_FIELDS = "DENGINE_REMOVED_FIELDS"
 
 # The keys of internal commands start with @, so they cannot collide with those of user commands.
@@ -159,6 +160,8 @@ class MachineSet:
         self.has_dropped = False  # a loaded state had values of a field that was removed
         self.unsaved: dict[str, list[str]] = {}  # by machine, the keys of initial values in use
         self.handlers: dict[bytes, tuple[Handler, DecodeArguments]] = {}  # by command key
+        self.used: set[bytes] = set()  # the keys of the commands that the log has had
+        self.compiled_handlers: dict[bytes, tuple[Handler, DecodeArguments]] = {}  # see `note_use`
         self.edited: dict[bytes, str] = {}  # commands that must not run -> why; see `edits`
         self.basis: object = None  # what the last two were derived from
         self.follow_announcements()
@@ -182,6 +185,14 @@ class MachineSet:
         """These are handled elsewhere or by some nodes only, and must not count as unknown."""
         for key in (ANNOUNCE, STATE, SAMPLES, OUTCOMES, VOTE, CONFIRM, REQUEST, PIECE):
             self.handlers[key] = ignore, lambda _: ()
+        self.compiled_handlers = {}
+
+    def note_use(self, key: bytes) -> None:
+        """Add a command to `used`. Only then may the compiled loop run it, which notes nothing."""
+        if b"/" in key:  # internal commands have no version
+            self.used.add(key)
+        if not self.check_refusals and (handler := self.handlers.get(key)) is not None:
+            self.compiled_handlers[key] = handler
 
     # ------------------------------------------------------------------------------ other programs
     def record(self, node: int, announcement: Announcement) -> None:
@@ -196,6 +207,7 @@ class MachineSet:
         if self.basis == (announced, self.unsaved):
             return
         self.basis = announced, self.unsaved
+        self.compiled_handlers.clear()  # in place, as the compiled loop may be using it
         self.edited = edited = self.edits(self.versions.differing(announced))
         for key, machine, method in runnable_commands(self.methods):
             decode: DecodeArguments = method.decode
@@ -288,7 +300,7 @@ class MachineSet:
     @deterministic
     def dump(self) -> bytes:
         """Serialize all machines and their metadata."""
-        notes = Notes([], {})
+        notes = Notes([], {USED: {key.decode(): {} for key in sorted(self.used)}})
         machines = {name: self.save_machine(name, notes) for name in self.machines}
         saved = SavedState(
             format=FORMAT,
@@ -370,9 +382,22 @@ class MachineSet:
             name: self.load_machine(name, saved.machines.get(name), defaults.get(name, {}))
             for name in self.machines
         }
+        self.used.update(self.used_in(saved, defaults.get(USED)))
         self.versions.known = saved.announcements
         self.follow_announcements()
         self.quick = len(state) < QUICK_BYTES
+
+    def used_in(self, saved: SavedState, noted: Iterable[str] | None) -> list[bytes]:
+        """Releases up to 0.10 noted none, so count what every node had of the machines in use."""
+        if noted is not None:
+            return [key.encode() for key in noted]
+        in_use = saved.machines_in_use()
+        return [
+            key
+            for key, machine, _ in runnable_commands(self.methods)
+            if machine in in_use
+            and all(key.decode() in each for each in saved.announcements.values())
+        ]
 
     def load_machine(
         self, name: str, data: bytes | None, defaults: serialization.Defaults
@@ -464,6 +489,12 @@ def require_fields(machine: Machine, fields: set[str], place: str) -> None:
             f"give the machine's class REMOVED_FIELDS = {names}, or set "
             f"{REMOVED_FIELDS}={','.join(names)}"
         )
+
+
+def announcements_in(commands: Iterable[bytes]) -> dict[int, Announcement]:
+    """Return the last announcement of each node."""
+    entered = map(CommandContext().enter, commands)
+    return dict(DECODER.decode(args) for key, _, args in entered if key == ANNOUNCE)
 
 
 def label(command: bytes) -> str:

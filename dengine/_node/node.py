@@ -18,7 +18,7 @@ from dengine._node.connections import NUMBER, Connections
 from dengine._node.datadir import Directory, setup_of
 from dengine._node.diagnostics import Diagnostics, opening
 from dengine._node.membership import change_members
-from dengine._node.no_machines import run_without_machines
+from dengine._node.no_machines import NoMachines, run_without_machines
 from dengine._node.snapshot_request import SnapshotRequest, newest_snapshot
 from dengine._security.audit import Audit
 from dengine._security.tls import identity_of
@@ -90,6 +90,7 @@ class Node:
         self.on_role: list[Callable[[], None]] = []
         self.diagnostics = Diagnostics()
         self._reloading: asyncio.Task[None] | None = None
+        self._no_machines: NoMachines | None = None
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._wakeup: Wakeup | None = None
         self._closed = False
@@ -106,7 +107,8 @@ class Node:
                     setup_of(config, from_directory=from_directory, to_join=to_join)
                 )
                 if machines is None:
-                    run_without_machines(self.driver, config.cluster.db_root_dir)
+                    root = config.cluster.db_root_dir
+                    self._no_machines = run_without_machines(self.driver, root)
                 else:
                     machines.attach(self.driver)
             except BaseException:
@@ -153,14 +155,14 @@ class Node:
             await asyncio.sleep(0.001)
         self.directory.serving = True
         self._catch_up_until = self.loop.time() + CATCH_UP_S
+        if self._no_machines is not None:
+            self._no_machines.start(self.loop)
         self._update_downtime()
 
     async def close(self) -> None:
         """Stop the node and sync the log. Safe to call more than once."""
         try:
-            if self._machines is not None and self._machines.needs_snapshot:
-                self._machines.needs_snapshot = False
-                await self._take_last_snapshot()
+            await self.take_last_snapshot()
         finally:
             await self._close()
 
@@ -266,6 +268,8 @@ class Node:
     def _close_connections(self) -> None:
         if self._reloading is not None:
             self._reloading.cancel()
+        if self._no_machines is not None:
+            self._no_machines.close()
         self.connections.close()
 
     def _on_role_change(self) -> None:
@@ -373,8 +377,11 @@ class Node:
             await self._machines.save()
         await self._write_snapshot()
 
-    async def _take_last_snapshot(self) -> None:
+    async def take_last_snapshot(self) -> None:
         """Put the state that the machines have saved on disk. Otherwise this is like a crash."""
+        if self._machines is None or not self._machines.needs_snapshot:
+            return
+        self._machines.needs_snapshot = False
         if self._closed or get_machine_log(self.driver).state_number == self._machines_on_disk:
             return
         seconds = LAST_SNAPSHOT_S + status.next_snapshot(self.driver) / LAST_SNAPSHOT_BYTES_PER_S
@@ -427,11 +434,9 @@ class Node:
         return self.driver.core.unavailable is None and (self.is_primary() or self.is_replica())
 
     def _waits_for_machines(self) -> bool:
-        return (
-            self._machines is not None
-            and not self._machines.has_caught_up
-            and self.loop.time() < self._catch_up_until
-        )
+        machines = self._machines or self._no_machines
+        assert machines is not None
+        return not machines.has_caught_up and self.loop.time() < self._catch_up_until
 
     def status(self) -> NodeStatus:
         """Return the data for /health."""

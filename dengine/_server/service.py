@@ -306,6 +306,8 @@ class Service:
         if self.runner is not None and not (self.stop_now.done() or self.node.failed.done()):
             finish = self.runner.finish(self.config.http.request_timeout_ms / 1000)
             await wait_first(self.loop.create_task(finish), self.stop_now)
+            # A large snapshot would not fit into the time that closing gets.
+            await wait_first(self.loop.create_task(self.node.take_last_snapshot()), self.stop_now)
 
     def shared_server(self, engine: "EngineBase", http: HttpServer) -> SharedServer | None:
         """Return the server for the directory's socket, or warn that there can be none."""

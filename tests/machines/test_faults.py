@@ -334,11 +334,13 @@ def test_members_agree_on_the_newest_common_command_version() -> None:
     runner = Runner({"new": New()})
     versions = runner.versions.announcement()
 
-    def agreed() -> tuple[int, int, int]:
-        found = runner.versions.agree(1, [1, 2, 3])
+    def agreed(*used: bytes) -> tuple[int, int, int]:
+        found = runner.versions.agree(1, [1, 2, 3], used)
         return found["new.draw"], found["new.extra"], found["new.pay_in"]
 
-    assert agreed() == (2, 1, 1)  # no announcements: the oldest versions
+    assert agreed() == (0, 0, 0)  # no announcements: only what the cluster has run
+    assert agreed(b"new.draw/2", b"new.pay_in/1") == (2, 0, 1)
+    assert agreed(b"new.draw/2", b"new.draw/3") == (3, 0, 0)
     runner.record(2, versions)
     assert runner.versions.agreed == {}
     runner.record(3, {"new.draw": [1, 2], "new.pay_in": [1]})

@@ -99,12 +99,22 @@ class Engines:
         engine = self.engines[i]
         if engine._runner is not None:
             await until("it has announced its program", engine._runner.announcing.done)
+        else:
+            await until(
+                "it has withdrawn its commands", lambda: engine._node._no_machines.has_caught_up
+            )
         for _ in range(2):  # the step that completes the first read may then stop the node
             await retried(lambda: engine.get("key"))
 
     async def stop(self, i: int) -> None:
         if i in self.engines:
             await self.engines.pop(i).close()
+
+    async def kill(self, i: int) -> None:
+        """Stop a node without letting it save its state machines."""
+        if (runner := self.engines[i]._runner) is not None:
+            runner.end()
+        await self.stop(i)
 
     async def snapshot(self, i: int) -> None:
         await self.engines[i]._node.take_snapshot()
@@ -135,7 +145,7 @@ class Engines:
 
 
 class Servers:
-    """`dengine serve` processes. Node 2 is always killed, and the others stop cleanly."""
+    """`dengine serve` processes."""
 
     def __init__(self, root: Path) -> None:
         self.cluster = Cluster(root)
@@ -159,7 +169,10 @@ class Servers:
 
     async def stop(self, i: int) -> None:
         if self.cluster.nodes[i].process is not None:
-            await asyncio.to_thread(self.cluster.kill if i == 2 else self.cluster.terminate, i)
+            await asyncio.to_thread(self.cluster.terminate, i)
+
+    async def kill(self, i: int) -> None:
+        await asyncio.to_thread(self.cluster.kill, i)
 
     async def snapshot(self, i: int) -> None:
         port = self.cluster.nodes[i].health

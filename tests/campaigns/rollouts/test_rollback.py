@@ -10,17 +10,11 @@ import dengine
 from dengine._node import node as node_module
 from dengine.errors import FormatError
 from tests.campaigns.rollouts.changes import ANN, ARGUMENT, BASE, CHANGES, Release
-from tests.campaigns.rollouts.nodes import IDS, Engines, instances, own_modules, retried, running
+from tests.campaigns.rollouts.nodes import IDS, instances, own_modules, retried, running
 from tests.support.engines import run, until
 
 FIELD = CHANGES["add struct field"]
 PAID = ANN | {"paid": 90}
-
-
-@pytest.fixture
-def nodes(tmp_path):
-    with own_modules() as messages:
-        yield Engines(tmp_path, messages)
 
 
 async def restart(nodes, i, release):
@@ -73,7 +67,7 @@ def test_all_nodes_restart_with_another_initial_value(nodes, is_used):
             booked = {"A1": await call(nodes, 1, "book", "A1", ANN)} if is_used else {}
             await call(nodes, 1, "all")
             for i in IDS:
-                await nodes.stop(i)
+                await nodes.kill(i)
             for i in IDS:
                 await nodes.start(i, change.new)
             await until("one has stopped", lambda: not all(nodes.handle(i).is_open for i in IDS))
@@ -174,13 +168,10 @@ def test_first_machine_is_deployed_and_rolled_back_one_node_at_a_time(nodes, sna
 
 
 @pytest.mark.long
-def test_command_stops_a_node_without_machines_until_it_has_them(nodes):
+def test_node_needs_the_first_machine_once_it_is_used(nodes):
     async def main():
-        async with running(nodes, NO_MACHINES):
-            for i in (1, 2):
-                await restart(nodes, i, BASE)
+        async with running(nodes, BASE):
             await call(nodes, 1, "book", "A1", ANN)
-            await until("node 3 has stopped", lambda: not nodes.handle(3).is_open)
             with pytest.raises(FormatError, match="this program defines none; the data is intact"):
                 await restart(nodes, 3, NO_MACHINES)
             await restart(nodes, 3, BASE)
