@@ -89,13 +89,16 @@ async def deploy(
     steps: tuple[int, ...],
     snapshot: bool,
 ) -> Outcome:
-    """Run the steps on nodes that have the old release. With `snapshot`, take one around each."""
+    """Run the steps on nodes that have the old release. With `snapshot`, take one around each.
+
+    Node 2 is always killed, and the others stop cleanly.
+    """
     releases = dict.fromkeys(IDS, change.old)
     is_intact = True
     was_refused = False
 
     async def restart(i: int, release: Release) -> None:
-        await nodes.stop(i)
+        await (nodes.kill if i == 2 else nodes.stop)(i)
         await nodes.start(i, release)
         await nodes.wait_until_ready(i)
         releases[i] = release
@@ -103,9 +106,12 @@ async def deploy(
     async def call_and_check() -> None:
         nonlocal is_intact
         for i in IDS:
-            await retried(lambda i=i: nodes.handle(i).machine("seats").all())
+            for name in releases[i].machines[:1]:  # a query makes it read the announcements
+                await retried(lambda i=i, name=name: nodes.handle(i).machine(name).all())
             await callers.call_all(nodes.handle(i))
         for i in IDS:
+            await retried(lambda i=i: nodes.handle(i).put("key", str(i)))
+            assert await retried(lambda i=i: nodes.handle(i).get("key")) == b"%d" % i
             is_intact &= await callers.has_all_effects(nodes.handle(i), releases[i])
 
     await call_and_check()
@@ -128,7 +134,7 @@ async def deploy(
 
     if not is_intact:
         return Outcome.LOST
-    if await nodes.states_differ():
+    if all("seats" in each.machines for each in releases.values()) and await nodes.states_differ():
         return Outcome.DIFFERENT
     return Outcome.REFUSED if was_refused else Outcome.AGREE
 
@@ -140,27 +146,30 @@ async def reload(root: Path, change: Change, snapshot: bool) -> Outcome:
     def worker(release: Release) -> dengine.Engine:
         imported(release, root)
         return dengine.Engine.open(
-            root / "data", shared=True, strategy="MemFirst", machines=release.paths()
+            root / "data", shared=True, strategy="MemFirst", machines=release.paths() or None
         )
 
     outcome = Outcome.AGREE
     running = change.old
     async with worker(change.old) as old:
         await callers.call_all(old)
-        old_seats = old.machine("seats")
+        await old.put("key", "value")
         try:
             async with worker(change.new) as new:
-                source = await new.machine("seats").source()
-                if hash_of([source.encode()]) != hash_of([change.new.source.encode()]):
-                    return Outcome.OLD_CODE
-                running = change.new if source != change.old.source else change.old
+                for name in change.new.machines[:1]:
+                    source = await new.machine(name).source()
+                    if hash_of([source.encode()]) != hash_of([change.new.source.encode()]):
+                        return Outcome.OLD_CODE
+                    running = change.new if source != change.old.source else change.old
                 await callers.call_all(new)
         except ConfigError as error:
             assert "close it in all" in str(error) or "data is intact" in str(error)  # noqa: PT017
             outcome = Outcome.REFUSED
-        assert await old_seats.all()
+        assert await old.get("key") == b"value"
+        for name in change.old.machines[:1]:
+            await old.machine(name).all()
     if snapshot:
-        with dengine.open(root / "data", machines=instances(running, root)) as store:
+        with dengine.open(root / "data", machines=instances(running, root) or None) as store:
             store.snapshot()
     for release in (change.new, change.old):
         with suppress(FormatError):
@@ -177,7 +186,7 @@ async def restart_store(root: Path, change: Change, is_killed: bool, snapshot: b
     data = root / "data"
 
     async def use(release: Release) -> bool:
-        machines = instances(release, root)
+        machines = instances(release, root) or None
         async with dengine.Engine.open(data, loop="current", machines=machines) as engine:
             await callers.call_all(engine)
             if snapshot:
@@ -217,4 +226,5 @@ def run_cell(root: Path, change: Change, deployment: str, snapshot: bool) -> Out
     with own_modules() as messages, pytest.MonkeyPatch.context() as patch:
         patch.setattr(sys, "path", [str(root), *sys.path])  # for the helper
         patch.setattr("dengine._machines.agreement.MIN_COPY_S", 0)
+        patch.setattr("dengine._machines.async_runner.ANNOUNCE_WAIT_S", 0.01)
         return asyncio.run(main())
