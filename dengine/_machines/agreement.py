@@ -76,7 +76,7 @@ class Agreement:
         runner = self.runner
         verdicts = self.runner.verdicts
         overdue = self.waited_s > SILENT_S
-        view = (verdicts.confirmed, runner.resets)  # at most one record is sent for each
+        view = (verdicts.confirmed, runner.saver.resets)  # at most one record is sent for each
         is_current = runner.settled == verdicts.confirmed and not runner.needed
         if runner.needed:
             self.request_state()

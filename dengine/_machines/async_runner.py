@@ -64,7 +64,7 @@ ANNOUNCE_WAIT_S = 3.0  # how long a new command waits for a member that has anno
 LAST_OUTCOMES_S = 1.0  # how long a member that stops waits to learn them
 TICK_S = 0.25  # timer interval while an outcome is not final
 WAITING = "this node's state machines are waiting for the other nodes"
-NOT_RUN = -1  # in place of `Runner.resets`, which it never equals, so that a query is tried again
+NOT_RUN = -1  # in place of `Saver.resets`, which it never equals, so that a query is tried again
 FIRST_ATTEMPT = b"\xff" * 8  # the end of a client session's fields; see shared/wire.pxd
 
 T = TypeVar("T")
@@ -279,7 +279,7 @@ class AsyncRunner:
         end = time.monotonic() + STUCK_S
         while get_machine_log(self.driver).state_number < number:
             is_overdue = not self.runner.saving and time.monotonic() >= end
-            if self.ended or self.runner.save_error or is_overdue:
+            if self.ended or self.runner.saver.error or is_overdue:
                 break
             await asyncio.sleep(POLL_S)
 
@@ -453,7 +453,7 @@ class AsyncRunner:
         """
         if self.refusing:
             raise failure("PROPOSED_NOTHING", what=WAITING)
-        if self.runner.save_error:
+        if self.runner.saver.error:
             self.runner.check_backlog()
         agreed = self.versions.agreed
         if agreed is not self.agreed or not agreed or time.monotonic() > self.fresh_until:
@@ -589,7 +589,7 @@ class AsyncRunner:
             """Query a state that has at least `count` commands.
 
             Return the result or the error, whether it is a result, the last command that the query
-            saw, and `runner.resets` then. A plain tuple is the quickest for that.
+            saw, and `runner.saver.resets` then. A plain tuple is the quickest for that.
             """
             if runner.machine_log is None:
                 self.step()
@@ -598,7 +598,7 @@ class AsyncRunner:
             # While the agreement is full, the newest commands cannot become final.
             only_settled = count > 0 and self.agreement.full
             seen = runner.settled if only_settled else runner.number
-            resets = runner.resets
+            resets = runner.saver.resets
             try:
                 result = runner.at_settled(query) if only_settled else query()
             except Error as error:
@@ -617,7 +617,7 @@ class AsyncRunner:
                     value, ok, seen, resets = await self.in_loop(partial(attempt, count))
                     await self.wait_settled(seen)
                     # After a reset, the state that the query saw may have been discarded.
-                    is_final = seen <= runner.settled and resets == runner.resets
+                    is_final = seen <= runner.settled and resets == runner.saver.resets
             if not ok:
                 raise value
             return value

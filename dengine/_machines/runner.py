@@ -1,4 +1,4 @@
-"""Runs state machine commands in log order on one node, handles failures, and saves the state.
+"""Runs state machine commands in log order on one node, and handles their failures.
 
 The node queues commands for the runner and does not wait for it, so a slow command delays later
 commands but never a heartbeat.
@@ -18,8 +18,9 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from enum import Enum, auto
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from dengine._core.calls.machine_loop import (
     SLOW_S,
@@ -40,6 +41,7 @@ from dengine._machines.command_results import (
     without_arguments,
 )
 from dengine._machines.method import ENCODER
+from dengine._machines.saving import Job, Save
 from dengine._machines.state import (
     KEEP_OLD_CODE,
     MachineSet,
@@ -53,33 +55,46 @@ from dengine._machines.state import (
 from dengine._machines.verdicts import Raised, StateAfter, Verdicts, outcomes_record, pieces_of
 from dengine._machines.versions import ANNOUNCE
 from dengine._model.interrupts import pass_interrupt
-from dengine._system import fork
 from dengine._system.reasons import traceback_of
 from dengine.errors import Error, FormatError, Refused, RequestError
 
 if TYPE_CHECKING:
     from dengine._core.store.machine_log import MachineLog
 
-SAVED_BYTES = 4 << 20  # save the state again after this many bytes of commands
 UNSAVED_BYTES = 64 << 20  # while `save` fails, reject new commands beyond this backlog
-QUICK_S = 0.005  # a state that takes longer to save is saved in a child process
 COMPARE_MS = 60_000  # nodes compare their states this often, by command timestamps,
 COMPARE_BYTES = 16 << 20  # and after this many bytes of commands
 MAX_OUTCOMES = 50_000  # commands in one record
 BATCH = 64  # commands taken from the log at a time
-LOADS_PER_SAVE = 5  # about what saving a state costs
 UNDO_SHARE = 0.1  # of its time, which a node may spend on undoing refusals without a warning
 MAX_UNTIL_S = 1e9  # the compiled loop takes a deadline in nanoseconds, and no infinity
 
 T = TypeVar("T")
 
 
-class Save(NamedTuple):
-    """A state from which commands can be replayed."""
+class Action(Enum):
+    """What becomes of a command's changes."""
 
-    number: int  # the last command included in the state
-    state: bytes
-    decimal_context: decimal.Context  # a later command may change it; kept in memory only
+    KEEP = auto()
+    UNDO = auto()  # its caller gets its refusal
+    ROLL_BACK = auto()  # its exception is logged
+    OVERRULE = auto()  # the code has changed, so undo it, and report what the log records
+    SKIP = auto()  # it has not run; report what the log records
+
+
+# By the outcome that the log records, if it has a failure yet, and the one here. None is a success.
+ACTIONS: dict[tuple[Raised | None, Raised | None], Action] = {
+    (None, None): Action.KEEP,
+    (None, Raised.REFUSED): Action.KEEP,
+    (None, Raised.UNDONE): Action.UNDO,
+    (None, Raised.FAILED): Action.ROLL_BACK,
+    (Raised.REFUSED, None): Action.OVERRULE,
+    (Raised.REFUSED, Raised.REFUSED): Action.KEEP,
+    (Raised.REFUSED, Raised.FAILED): Action.OVERRULE,
+    (Raised.UNDONE, None): Action.OVERRULE,
+    (Raised.UNDONE, Raised.UNDONE): Action.UNDO,
+    (Raised.UNDONE, Raised.FAILED): Action.OVERRULE,
+}
 
 
 class ReplayError(RuntimeError):
@@ -103,16 +118,7 @@ class Runner(MachineSet):
         self.durable = -1  # the last command in the state with which the node has started
         self.changed: set[bytes] = set()  # keys whose code no longer repeats a logged refusal
         self.unreplayable = 0  # the last command that caused a ReplayError
-        self.resets = 0  # number of restarts from the saved state
-        self.base: Save | None = None  # the log's saved state
-        self.saved_bytes = SAVED_BYTES
-        self.loads_per_save = LOADS_PER_SAVE
-        self.replay_s = 0.0  # time that rollbacks have spent on replays since the last save
-        self.load_s = 0.0  # and that the last one took to load the state
         self.undo_due = 0.0  # monotonic time by which undoing is within UNDO_SHARE again
-        self.saving = False  # a child process is saving the state
-        self.child: fork.Child | None = None
-        self.finished_saves: list[Callable[[Runner], None]] = []  # another thread appends to it
         self.wake: Callable[[], object] = ignore  # schedules a `run`; thread-safe
         self.on_checkpoint: Callable[[], None] | None = None  # see `checkpoint`
         self.forget_commands()
@@ -125,7 +131,6 @@ class Runner(MachineSet):
         self.missing = 0  # the number of a command that the program lacks, or 0
         self.missing_key = b""  # and its key
         self.held: deque[tuple[int, Outcome]] = deque()  # with their command numbers
-        self.saves: list[Save] = []  # the oldest and newest states that have not replaced `base`
         self.on_command: Callable[[bytes], None] | None = None  # called after each command
 
     def skim(self, machine_log: MachineLog) -> None:
@@ -152,16 +157,11 @@ class Runner(MachineSet):
         self.verdicts.new = []
         self.batch = machine_log.replay()
         self.position = 0
-        if self.base is None or self.base.state is not machine_log.state:
-            self.base = Save(
-                machine_log.state_number, machine_log.state, self.copy_decimal_context()
-            )
-        self.restore(self.base)
+        self.restore(self.saver.restart(machine_log, self.copy_decimal_context()))
         self.context.number = self.settled = machine_log.state_number
         self.forget_commands()
         for results in self.cache.awaited.copy().values():
             results.clear()  # the log may record other outcomes
-        self.resets += 1
         self.machine_log = machine_log
 
     def restore(self, save: Save) -> None:
@@ -175,8 +175,7 @@ class Runner(MachineSet):
     def close(self) -> None:
         """Stop running commands, and release the machines for another runner. Thread-safe."""
         self.context.stopped = True
-        if self.child is not None:
-            self.child.end()
+        self.saver.close()
         # These callbacks refer back to the runner, which would keep its log until a collection.
         self.wake = ignore
         self.on_checkpoint = None
@@ -212,8 +211,9 @@ class Runner(MachineSet):
             self.restart(machine_log)
         before = self.settled
         self.read_verdicts(machine_log)
-        while self.finished_saves:
-            self.finished_saves.pop(0)(self)
+        if self.saver.finished:
+            self.saver.collect()
+            self.compact()
         if self.stuck or self.missing:  # keep reading: a peer's state arrives in the log
             self.batch += machine_log.take(max(0, self.verdicts.read - machine_log.taken))
             return False
@@ -226,9 +226,9 @@ class Runner(MachineSet):
             self.unreplayable = self.number
             self.restart(machine_log)
         self.read_verdicts(machine_log)  # the commands may have taken long
-        self.compact()
-        is_save_due = machine_log.size > max(self.saved_bytes, 2 * len(machine_log.state))
-        if is_save_due and not (self.saving or self.saves) and time.monotonic() > self.next_save_at:
+        if self.saver.saves:
+            self.compact()
+        if self.saver.is_due(machine_log):
             self.save()
         return (
             self.position < len(self.batch)
@@ -281,60 +281,75 @@ class Runner(MachineSet):
         self.note_use(key)
         value: Any = self.context.error
         self.context.error = None
-        if recorded is Raised.UNDONE:  # only its caller needs it to run, for the message
-            is_awaited = number in awaited or self.context.seed in self.cache.awaited
-            skipped = not is_awaited or key not in self.handlers
-        elif recorded is Raised.REFUSED:
-            skipped = key in self.changed or not (key in self.handlers or key in self.edited)
-        else:
-            skipped = recorded is Raised.FAILED
-        if key not in self.handlers and not skipped:
+        ended: Raised | None
+        if recorded is not None and self.skips(key, recorded, awaited):
+            ended, action = recorded, Action.SKIP
+        elif key not in self.handlers:
             self.missing = number
             self.missing_key = key
             self.undecided[number] = Raised.FAILED
             self.failed[number] = None
             return
-        ok = False
-        if not (raised or skipped):
+        else:
             try:
-                value, ok = self.execute(command), True
+                value = value if raised else self.execute(command)
             except BaseException as error:
-                value = error
-        refused = not (ok or skipped) and isinstance(value, Refused)
-        ended = recorded
-        if recorded is not None and not refused:
-            if not skipped:  # the log records a refusal, but the code changed
-                if ok:
-                    self.undo(command)
-                else:
-                    self.handle_exception(command, value)
-                self.changed.add(key)
-            refusal = recorded is not Raised.FAILED
-            value, ok = self.fail(command, refusal, "failed on the other nodes"), False
-        elif not ok:
-            description = describe(value)
-            ended = recorded or (self.kind_of_refusal(key, command) if refused else Raised.FAILED)
-            if not refused:
-                value = self.handle_exception(command, value)
-            elif ended is Raised.UNDONE:
-                self.undo_refusal(command, value)
-            if recorded is None and settled_number(command) is not None:
-                self.undecided[number] = ended
-                self.errors[number] = description
-        is_kept = ok or (refused and ended is Raised.REFUSED)
+                value, raised = error, True
+            ended = self.kind_of(value, key, command, recorded) if raised else None
+            action = ACTIONS[recorded, ended]
+        is_undecided = ended and recorded is None and settled_number(command) is not None
+        description = describe(value) if is_undecided else ""
+        is_kept = action is Action.KEEP
+        if not is_kept:
+            value = self.discard(action, command, value, raised, recorded)
+        if ended and is_undecided:
+            self.undecided[number] = ended
+            self.errors[number] = description
         if self.on_command is not None:
             self.on_command(command if is_kept else b"")
         if number in awaited and b"/" in key:  # internal commands have no version and no result
-            self.held.append((number, for_caller(value, ok)))
+            self.held.append((number, for_caller(value, is_kept and not raised)))
         del value  # an exception would form a cycle with this frame
         if self.count(command):
             self.checkpoint()
-        if not (is_kept or skipped) and self.replay_s >= self.loads_per_save * self.load_s:
-            self.replay_s = 0.0
+        if not (is_kept or action is Action.SKIP) and self.saver.is_worth_it():
             self.save_now()  # so that the next rollback has little to replay
 
-    def kind_of_refusal(self, key: bytes, command: bytes) -> Raised:
+    def skips(self, key: bytes, recorded: Raised, awaited: Container[int]) -> bool:
+        """Return whether the current command, whose failure the log records, need not run."""
+        if recorded is Raised.UNDONE:  # only its caller needs it to run, for the message
+            is_awaited = self.number in awaited or self.context.seed in self.cache.awaited
+            return not is_awaited or key not in self.handlers
+        if recorded is Raised.REFUSED:
+            return key in self.changed or not (key in self.handlers or key in self.edited)
+        return True
+
+    def discard(
+        self, action: Action, command: bytes, value: Any, raised: bool, recorded: Raised | None
+    ) -> Error:
+        """Take back the current command, and return the error for its caller."""
+        try:
+            if action is Action.UNDO:
+                self.undo_refusal(command, value)
+                return cast(Refused, value)
+            if action is Action.ROLL_BACK:
+                return self.handle_exception(command, value)
+            if action is Action.OVERRULE:
+                if raised:
+                    self.handle_exception(command, value)
+                else:
+                    self.undo(command)
+                self.changed.add(label(command).encode())
+            return self.fail(command, recorded is not Raised.FAILED, "failed on the other nodes")
+        finally:
+            del value  # an exception may hold this frame
+
+    def kind_of(self, error: object, key: bytes, command: bytes, recorded: Raised | None) -> Raised:
         """Before cluster version 3, the log recorded no outcomes, and no refusal was undone."""
+        if not isinstance(error, Refused):
+            return Raised.FAILED
+        if recorded is not None:
+            return recorded
         undoes = self.versions.undoes_refusals(machine_of(key), self.peers())
         return Raised.UNDONE if undoes and settled_number(command) is not None else Raised.REFUSED
 
@@ -519,8 +534,7 @@ class Runner(MachineSet):
         machine_log = self.machine_log
         context = self.context
         assert machine_log is not None
-        assert self.base is not None
-        *_, save = (each for each in (self.base, *self.saves) if each.number <= number)
+        save = self.saver.newest(number)
         self.machine_log = None  # if this is interrupted, the next `run` restarts
         started = time.monotonic()
         self.restore(save)
@@ -540,8 +554,8 @@ class Runner(MachineSet):
             if self.count(command):
                 self.reset_checkpoint()
         context.number = number
-        self.load_s = loaded - started
-        self.replay_s += time.monotonic() - loaded
+        self.saver.load_s = loaded - started
+        self.saver.replay_s += time.monotonic() - loaded
         self.machine_log = machine_log
 
     def at_settled(self, read: Callable[[], T]) -> T:
@@ -561,67 +575,36 @@ class Runner(MachineSet):
 
         A large state is saved by a child process. `callback` receives the state on success.
         """
-        assert self.machine_log is not None
-        number = self.number
-        resets = self.resets
-        context = self.copy_decimal_context()
+        save = Save(self.number, b"", self.copy_decimal_context())
+        self.saver.start(Job(save, self.saver.resets, callback), self.dump, self.wake)
+        self.compact()
 
-        def finish(state: bytes | None, error: str, runner: Runner) -> None:
-            """Call this in the runner's thread, between commands. `self` would form a cycle."""
-            runner.saving = False
-            if state is None:
-                runner.report_save_error(error)
-            elif resets == runner.resets:
-                runner.add_save(Save(number, state, context))
-                callback(state)
-
-        def on_exit(state: bytes | None, error: str) -> None:
-            self.finished_saves.append(partial(finish, state, error))
-            self.wake()
-
-        if not self.quick:
-            try:
-                self.child = fork.fork(self.dump, on_exit)
-                self.saving = True
-                return
-            except OSError as error:
-                log.warning(
-                    "cannot fork to save the state machines: %s; saving in this process, "
-                    "which blocks commands",
-                    error,
-                )
-        started = time.monotonic()
-        state = self.try_save(self.dump)
-        self.quick = time.monotonic() - started < QUICK_S
-        if state is not None:
-            finish(state, "", self)
+    @property
+    def saving(self) -> bool:
+        """Whether a child process is saving the state."""
+        return self.saver.child is not None
 
     def save_now(self) -> None:
         """Like `save`, but always in this process."""
-        if (state := self.try_save(self.dump)) is not None:
-            self.add_save(Save(self.number, state, self.copy_decimal_context()))
+        if (state := self.saver.attempt(self.dump)) is not None:
+            self.saver.add(Save(self.number, state, self.copy_decimal_context()))
+            self.compact()
 
     def save_settled(self) -> bool:
         """Replace the commands whose outcomes are final by a state. Return whether that worked."""
-        if self.needed or (state := self.try_save(partial(self.at_settled, self.dump))) is None:
+        if self.needed or not (state := self.saver.attempt(partial(self.at_settled, self.dump))):
             return False
-        self.saves = [Save(self.settled, state, self.copy_decimal_context())]
+        self.saver.saves = [Save(self.settled, state, self.copy_decimal_context())]
         self.compact()
         return True
 
-    def add_save(self, save: Save) -> None:
-        assert self.machine_log is not None
-        self.save_error = ""
-        if save.number >= (self.saves[-1].number if self.saves else self.machine_log.state_number):
-            self.saves[1:] = [save]
-        self.compact()
-
     def compact(self) -> None:
         """Replace queued commands by a saved state, once all outcomes in that state are final."""
-        while self.saves and (number := self.saves[0].number) <= self.settled:
+        saver = self.saver
+        while saver.saves and (number := saver.saves[0].number) <= self.settled:
             assert self.machine_log is not None
-            self.base = self.saves.pop(0)
-            self.machine_log.checkpoint(number, self.base.state)
+            saver.base = saver.saves.pop(0)
+            self.machine_log.checkpoint(number, saver.base.state)
             self.failed = {each: error for each, error in self.failed.items() if each > number}
             self.verdicts.forget(number)
 
@@ -639,12 +622,12 @@ class Runner(MachineSet):
 
     def pieces_for_next_start(self) -> Iterable[bytes]:
         """Like `pieces`, but log a failure. The next start then runs the commands again."""
-        return self.try_save(self.pieces) or ()
+        return self.saver.attempt(self.pieces) or ()
 
     @property
     def saved_size(self) -> int:
         """The size of the log's saved state in bytes."""
-        return 0 if self.base is None else len(self.base.state)
+        return 0 if self.saver.base is None else len(self.saver.base.state)
 
     def has_backlog(self) -> bool:
         """Return whether too many commands have piled up since the saved state."""
@@ -655,7 +638,7 @@ class Runner(MachineSet):
         """Raise RequestError if there is a backlog. Call this while saving fails."""
         if self.has_backlog():
             raise RequestError(
-                f"the state machines cannot be saved ({self.save_error}), so new "
+                f"the state machines cannot be saved ({self.saver.error}), so new "
                 "commands are rejected; fix save() and restart the node"
             )
 

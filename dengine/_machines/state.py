@@ -12,7 +12,6 @@ from __future__ import annotations
 import decimal
 import os
 import sys
-import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial, wraps
@@ -25,9 +24,10 @@ from dengine._core.calls.machine_loop import CommandContext
 from dengine._digest import blake2b
 from dengine._machines import serialization
 from dengine._machines.base import Machine, attachment, methods
-from dengine._machines.command_results import MAX_ERROR_CHARS, Entry, ResultCache, Typed, describe
+from dengine._machines.command_results import Entry, ResultCache, Typed, describe
 from dengine._machines.initial import Assignments, keep_original, load_anew
 from dengine._machines.method import DECODER, ENCODER, Method
+from dengine._machines.saving import QUICK_BYTES, Saver
 from dengine._machines.shapes import lacking
 from dengine._machines.verdicts import CONFIRM, OUTCOMES, PIECE, REQUEST, VOTE
 from dengine._machines.versions import (
@@ -39,11 +39,8 @@ from dengine._machines.versions import (
     runnable_commands,
 )
 from dengine._model.interrupts import pass_interrupt
-from dengine._system.reasons import traceback_of
 from dengine.errors import ConfigError, FormatError, Refused, RequestError
 
-QUICK_BYTES = 1 << 20  # a loaded state below this size is assumed to be quick to save
-SAVE_RETRY_S = 10.0  # delay after a failed save
 FORMAT = 1  # of `SavedState`
 UNUSED = b"\0initial"  # follows an automatically saved initial state; `Machine.load` ignores it
 NOTES = "\0notes"  # they are saved like an unused machine, and are not compared
@@ -64,7 +61,6 @@ log = later.Logger("dengine.machines")
 Handler = Callable[..., object]  # runs a command
 DecodeArguments = Callable[[bytes], Sequence[object]]
 F = TypeVar("F", bound=Callable[..., object])
-T = TypeVar("T")
 decimal_settings = attrgetter("prec", "rounding")
 
 
@@ -167,9 +163,7 @@ class MachineSet:
         self.follow_announcements()
         self.ignore_internal_commands()
         self.handlers[ANNOUNCE] = self.record, DECODER.decode
-        self.quick = True  # whether the state can be saved without forking
-        self.save_error = ""  # why the last save failed; empty after a success
-        self.next_save_at = 0.0  # monotonic time before which a save is not retried
+        self.saver = Saver()
         # In development mode, verify the promise that refused commands change nothing.
         self.check_refusals = sys.flags.dev_mode and len(self.versions.undoing) < len(machines)
 
@@ -324,26 +318,6 @@ class MachineSet:
         data, notes.defaults[name] = serialization.dumps_with_defaults(vars(machine), initial)
         return data + UNUSED if digest_in(data) == digest_in(self.initial[name]) else data
 
-    def try_save(self, save: Callable[[], T]) -> T | None:
-        """Call `dump`, or a function that uses it. Log a failure and return None."""
-        try:
-            return save()
-        except (Exception, SystemExit) as error:  # raised by the application's `save`
-            pass_interrupt(error)
-            self.report_save_error(traceback_of(error))
-            return None
-
-    def report_save_error(self, trace: str) -> None:
-        self.next_save_at = time.monotonic() + SAVE_RETRY_S
-        *_, last_line = trace.strip().split("\n")
-        self.save_error = last_line[:MAX_ERROR_CHARS]
-        log.error(
-            "the state machines could not be saved; retrying in %d s and keeping all "
-            "commands in memory and in the log until then: %s",
-            SAVE_RETRY_S,
-            trace,
-        )
-
     def comparable(self, state: bytes) -> bytes:
         """Return a canonical form of a serialized state, so that equal states give equal bytes."""
         saved = SavedState.decode(state)
@@ -385,7 +359,7 @@ class MachineSet:
         self.used.update(self.used_in(saved, defaults.get(USED)))
         self.versions.known = saved.announcements
         self.follow_announcements()
-        self.quick = len(state) < QUICK_BYTES
+        self.saver.quick = len(state) < QUICK_BYTES
 
     def used_in(self, saved: SavedState, noted: Iterable[str] | None) -> list[bytes]:
         """Releases up to 0.10 noted none, so count what every node had of the machines in use."""
@@ -427,7 +401,7 @@ class MachineSet:
         key, cache_result, _ = self.context.enter(command)
         handler, args = self.decode(command)
         is_checked = self.check_refusals and machine_of(key) not in self.versions.undoing
-        before = (self.try_save(self.dump) or b"") if is_checked else b""
+        before = (self.saver.attempt(self.dump) or b"") if is_checked else b""
         try:
             result = handler(*args)
         except Refused as error:

@@ -153,7 +153,7 @@ class ThreadRunner:
                 "a command cannot submit another command; call the method on that "
                 "machine's object directly"
             )
-        if self.runner.save_error:
+        if self.runner.saver.error:
             self.runner.check_backlog()
         if not self.is_announced:
             self.announce(store)

@@ -187,10 +187,10 @@ def test_forked_save_finishes_while_a_command_fails(tmp_path: Path) -> None:
     """The child's state is adopted between two commands, never in the middle of one."""
     with opened(tmp_path / "s", notes=Notes()) as store:
         notes, runner = store.machine("notes"), store._runner.runner
-        runner.quick, runner.saved_bytes = False, 1
+        runner.saver.quick, runner.saver.saved_bytes = False, 1
         for _ in range(5):
             notes.draw()
-        eventually("a child has saved the state", lambda: runner.finished_saves, WAIT_S)
+        eventually("a child has saved the state", lambda: runner.saver.finished, WAIT_S)
         for _ in range(2):
             with pytest.raises(errors.RequestError, match="always"):
                 notes.fail()
@@ -207,10 +207,10 @@ def test_failing_save_is_logged_rarely_and_commands_continue(
         runner = store._runner.runner
         called = store.machine("notes")
         store._runner.announce(store)
-        runner.quick, runner.saved_bytes, notes.save_fails = quick, 1, True
-        runner.loads_per_save = 0
+        runner.saver.quick, runner.saver.saved_bytes, notes.save_fails = quick, 1, True
+        runner.saver.loads_per_save = 0
         called.draw()
-        eventually("a save was attempted", lambda: runner.finished_saves or caplog.records, WAIT_S)
+        eventually("a save was attempted", lambda: runner.saver.finished or caplog.records, WAIT_S)
         for _ in range(50):
             called.draw()
         with pytest.raises(errors.RequestError, match="always"):
@@ -285,16 +285,16 @@ def test_commands_are_refused_while_too_many_cannot_be_saved(
     monkeypatch.setattr("dengine._machines.runner.UNSAVED_BYTES", 10_000)
     # Always save in this process. If the failed attempt were slow, the retry would fork, and the
     # last command would race with the child.
-    monkeypatch.setattr("dengine._machines.runner.QUICK_S", math.inf)
+    monkeypatch.setattr("dengine._machines.saving.QUICK_S", math.inf)
     notes = Notes()
     with opened(tmp_path / "s", notes=notes) as store:
         store._runner.is_announced = True  # so that the log has only these commands
-        store._runner.runner.saved_bytes, notes.save_fails = 1, True
+        store._runner.runner.saver.saved_bytes, notes.save_fails = 1, True
         for _ in range(10):
             store.machine("notes").draw("x" * 1000)
         with pytest.raises(errors.RequestError, match=r"cannot be saved \(OSError: saving is"):
             store.machine("notes").draw()
-        notes.save_fails, store._runner.runner.next_save_at = False, 0
+        notes.save_fails, store._runner.runner.saver.retry_at = False, 0
         assert store.machine("notes").count() == 10
         store.machine("notes").draw()
 

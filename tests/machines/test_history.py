@@ -141,7 +141,7 @@ def test_verdict_read_after_its_command_has_run(tmp_path):
             assert till.paid is paid, "a refusal must not reload the state and replay the log"
         db.close()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dengine._machines.runner.SAVED_BYTES", 1)
+        patch.setattr("dengine._machines.saving.SAVED_BYTES", 1)
         with dengine.open(tmp_path, machines={"till": Lenient()}) as db:
             assert db.machine("till").all() == [100] * 3000
 

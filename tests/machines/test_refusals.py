@@ -72,7 +72,7 @@ def test_log_replays_a_refusal_as_it_ran(tmp_path, calls, first, second, total):
 def test_series_of_refusals_costs_one_load_each(tmp_path, calls, kind, loads):
     with dengine.open(tmp_path, strategy="MemFirst", machines={"bank": kind()}) as store:
         store.machine("bank").transfer("bob", 1)
-        store._runner.runner.loads_per_save = 1e6  # as for a large state
+        store._runner.runner.saver.loads_per_save = 1e6  # as for a large state
         calls.clear()
         refuse(store, 20)
         assert calls == ["load"] * loads
@@ -105,7 +105,7 @@ def test_all_nodes_undo_or_none_does(tmp_path, last, total):
             runners = [each._runner.runner for each in engines]
             await until("all have run the same", lambda: len({r.number for r in runners}) == 1)
             assert len({each.comparable(each.dump()) for each in runners}) == 1
-            assert [each.resets for each in runners] == [1] * 3
+            assert [each.saver.resets for each in runners] == [1] * 3
 
     kinds, keys = iter([Bank, Bank, last]), (bytes([n]) + KEY[1:] for n in range(3))
     run(main())

@@ -86,7 +86,7 @@ def test_query_that_changes_the_state_is_healed(tmp_path, spent, accounts):
             [balance] = {await each.balance("ann") for each in ledgers}
             assert balance == 10 or losers == 2
             assert [await each.pay_in("ann", 0) for each in ledgers] == [balance] * 3
-            assert sum(each.runner.resets for each in runners) == 3 + losers
+            assert sum(each.runner.saver.resets for each in runners) == 3 + losers
 
     async def idle():
         pass

@@ -324,7 +324,7 @@ UNPROVOKED = {
         _api/leases/state.py:release_later _api/locks/__init__.py:_acquire
         _api/locks/__init__.py:_acquire _api/locks/__init__.py:lead _api/locks/tasks.py:lead
         _api/mirrors.py:_process _machines/async_runner.py:announce _machines/async_runner.py:finish
-        _machines/runner.py:save _machines/sync_runner.py:log_state
+        _machines/saving.py:start _machines/sync_runner.py:log_state
         contrib/_backend.py:reopen_if_removed contrib/apscheduler.py:get_next_run_time
         contrib/apscheduler.py:lead contrib/django.py:_call_or contrib/django.py:_call_or
     """,

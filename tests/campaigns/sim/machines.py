@@ -68,8 +68,8 @@ class Machines:
     def open(self, node: int, driver: Any) -> None:
         """Attach a new state machine to a node that has just started."""
         runner = self.runners[node] = Runner({NAME: Book()})
-        runner.saved_bytes = SAVED_BYTES
-        runner.loads_per_save = 0  # or real time would decide when it saves
+        runner.saver.saved_bytes = SAVED_BYTES
+        runner.saver.loads_per_save = 0  # or real time would decide when it saves
         attach_runner(driver, lambda: self.run(node, driver))
         if get_machine_log(driver).state_number:
             self.cluster.count("machines: start from a saved state")
