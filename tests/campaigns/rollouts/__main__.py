@@ -6,11 +6,11 @@
 changes.py has pairs of releases of an application with a state machine. Each is deployed as a
 canary, node by node, with a rollback of one node or of all, by a reload of workers, and to a store
 that is closed or killed, each with and without snapshots. Three engines in one process run the
-cells, and server processes under load run a sample.
+cells, and server processes under load run a sample. Node 2 is killed, and the others stop cleanly.
 
-Each cell must end in one of two ways: all nodes agree and have every acknowledged effect, or one
-refuses, and the previous release heals it. test_rollback.py and test_fields.py follow the other
-remedies that the messages give.
+In each cell the cluster keeps serving its keys. Either all nodes agree and have every acknowledged
+effect, or one refuses, and the previous release heals it. test_rollback.py and test_fields.py
+follow the other remedies that the messages give.
 """
 
 import sys
