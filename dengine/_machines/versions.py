@@ -9,7 +9,7 @@ let a changed default rewrite history.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 
 from dengine._machines.base import Machine
 from dengine._machines.edits import Source, source_of
@@ -118,11 +118,11 @@ class Versions:
         key = f"{machine}.{UNDO}"
         return machine in self.undoing and all(key in each for each in self.of(peers))
 
-    def agree(self, node: int, members: list[int]) -> dict[str, int]:
+    def agree(self, node: int, members: list[int], used: Container[bytes] = ()) -> dict[str, int]:
         """Compute `agreed` and `unknown`, and return `agreed`. `node` is the ID of this node.
 
-        A member that has not announced yet is assumed to support only the oldest version of each
-        command, under its former name if it has one.
+        A member that has not announced yet is assumed to support only the `used` command keys,
+        which it needs for the cluster's log anyway.
         """
         others = [self.known.get(each) for each in members if each != node]
         announced = [peer for peer in others if peer is not None]
@@ -132,7 +132,7 @@ class Versions:
             command = f"{machine}.{name}"
             common = {method.version, *method.older}
             if None in others:
-                common = set() if method.formerly and name == method.name else {min(common)}
+                common = {each for each in common if key_of(machine, name, each) in used}
             common = common.intersection(*(peer.get(command, ()) for peer in announced))
             agreed[command] = max(common, default=0)
             for each in (method, *method.older.values()):
