@@ -151,7 +151,10 @@ def with_state_field(old: Release) -> Change:
     return edit(old, *FIELD, ("@dengine.command\n    def book(", new))
 
 
+NO_MACHINES = Release(machines=())
 ADDITIONS = {
+    "sole machine": Change(NO_MACHINES, BASE),
+    "sole machine, unused": Change(NO_MACHINES, replace(BASE, machines=("standing",))),
     "machine": Change(
         BASE, replace(BASE, machines=("seats", "standing")), Call("book", (ANN,), "standing")
     ),
