@@ -11,7 +11,9 @@ uses            which definitions of its module a command uses
 edits           whether two programs have the same code for a command
 versions        what the nodes' programs announce, and which commands all can run
 state           a node's machines and their replicated metadata
-runner          running commands in log order, rollback and saving
+initial         making a used machine like a new one, for its own `load`
+saving          when and where the state is saved
+runner          running commands in log order, and rollback
 verdicts        the protocol by which nodes agree on the outcomes of commands
 agreement       sending that protocol's messages
 divergence      detection of nondeterministic commands

@@ -158,7 +158,7 @@ def check_start(kinds: dict[str, type[Machine]], state: bytes, node: int, peers:
     machines = dengine._machines.state.MachineSet({name: kind() for name, kind in kinds.items()})
     machines.node, machines.peers = node, lambda: peers
     machines.load(state)
-    if peers:  # a member of a cluster saves no state when it stops, so it replays its log
+    if peers:  # a member of a cluster also has to run what the others submit meanwhile
         machines.check_against_peers()
         logged = machines.versions.known.get(node, {})
         for key in logged.keys() - machines.versions.code.keys():
