@@ -10,6 +10,7 @@ Meanwhile, only the nodes with the most common hash serve, and the others copy t
 tie, the hash that was logged first wins. Unlike the leader, that is the same for all nodes.
 
 Nodes that run different programs are not compared, since an added attribute is enough to differ.
+Nor are hashes of different kinds, which nodes can report when the last member on 0.10 is removed.
 """
 
 from __future__ import annotations
@@ -23,12 +24,13 @@ from typing import NamedTuple
 from dengine._digest import blake2b
 from dengine._machines.method import DECODER
 from dengine._machines.runner import Runner
-from dengine._machines.state import SAMPLES, STATE, label, log
+from dengine._machines.state import DIGESTS, SAMPLES, STATE, SavedState, label, log
 from dengine._machines.versions import Announcement, is_same_program
 from dengine._system import fork
 
 SAMPLES_PER_ROUND = 32  # hashes exchanged in each round of the search
 HASH_BYTES = 8
+OF_DIGESTS = b"d"  # follows a hash that is not computed as in 0.10
 MAX_INTERVALS = 2  # intervals kept, because other nodes may lag
 MAX_CHECKPOINTS = 8  # checkpoints whose hashes are kept, for the same reason
 OR_DEPLOYMENT = (
@@ -113,7 +115,8 @@ class DivergenceDetector:
             self.runner.save(saved)
 
     def hash_of(self, state: bytes) -> bytes:
-        return blake2b(self.runner.comparable(state), HASH_BYTES)
+        kind = OF_DIGESTS if DIGESTS in SavedState.decode(state).machines else b""
+        return blake2b(self.runner.comparable(state), HASH_BYTES) + kind
 
     def compare(self, node: int, number: int, hash: bytes) -> None:
         """Handle a STATE command, and start a search if the hashes differ."""
@@ -150,7 +153,11 @@ class DivergenceDetector:
         states = self.states.get(number, {})
         if (own := states.get(self.node)) is None:
             return []
-        return [node for node, each in states.items() if is_same_program(each.program, own.program)]
+        return [
+            node
+            for node, each in states.items()
+            if len(each.hash) == len(own.hash) and is_same_program(each.program, own.program)
+        ]
 
     def count_votes(self, number: int) -> None:
         runner = self.runner
@@ -196,7 +203,7 @@ class DivergenceDetector:
             if command:
                 runner.replay(number, command)
             if number > first and ((number - first) % step == 0 or number == last):
-                hashes.append(self.hash_of(runner.dump()))
+                hashes.append(self.hash_of(runner.dump())[:HASH_BYTES])
         return b"".join(hashes)
 
     def narrow(self, node: int, first: int, last: int, step: int, hashes: bytes) -> None:

@@ -3,15 +3,17 @@
 The format is pickle, which keeps types and shared references. Only plain data is written or read,
 so loading a snapshot cannot call arbitrary functions.
 
-A state's digest must equal the one that older nodes compute. So it covers leftover attributes and
-pydantic's set of given fields, and only a state with a cycle gets the one that numbers its objects.
-Such a save is loaded back and compared, because a half-built record can lose fields in silence.
+A digest precedes the pickle. digests.py defines it, except while a member runs 0.10. The one here
+must equal what that release computes, and depends on the version of Python. Either covers leftover
+attributes and pydantic's set of given fields. A state with a cycle is loaded back and compared,
+because a half-built record can lose fields in silence.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import io
+import pathlib
 import pickle
 import re
 import sys
@@ -27,7 +29,6 @@ from fractions import Fraction
 from functools import cache, cached_property, partial
 from inspect import getattr_static, isdatadescriptor, ismemberdescriptor
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
-from pathlib import PurePath
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
@@ -50,9 +51,12 @@ Values = dict[str, Any]  # the saved fields of a record, by name
 MakeDefault = Callable[[Values], object]  # makes a field's default from the other fields
 # By class, whether each field is at its default in all records. "" stands for the machine itself.
 Defaults = dict[str, dict[str, bool]]
+Unused = dict[type, Values]  # by class, the defaults that all its records have
+DigestOf = Callable[[Values, bool], bytes]  # see `digest_of`
 
 log = later.Logger("dengine.machines")
 reading: ContextVar[Reading | None] = ContextVar("reading", default=None)
+on_dump: ContextVar[Callable[[Values, bytes], None] | None] = ContextVar("on_dump", default=None)
 
 PROTOCOL = 5
 DIGEST = 8  # size of the leading hash, which is equal for equal data even if the pickles differ
@@ -90,7 +94,16 @@ PLAIN = frozenset(
 )
 CONTAINERS = (list, dict, deque)  # the mutable ones that can be part of a cycle
 SAVE_ERRORS = (TypeError, ValueError, KeyError, AttributeError, RecursionError, pickle.PickleError)
-TEXT = (PurePath, IPv4Address, IPv4Network, IPv6Address, IPv6Network)
+PATHS = (
+    pathlib.PurePath,
+    pathlib.PurePosixPath,
+    pathlib.PureWindowsPath,
+    pathlib.Path,
+    pathlib.PosixPath,
+    pathlib.WindowsPath,
+)
+PUBLIC_MODULES = {"pathlib._local": "pathlib"}  # only Python 3.13 has the former
+TEXT = (pathlib.PurePath, IPv4Address, IPv4Network, IPv6Address, IPv6Network)
 SCRIPTS = ("__main__", "__mp_main__")  # the second is the script in a child of multiprocessing
 PYDANTIC_TYPES = ("pydantic.types", "pydantic.networks")  # such as ByteSize and NameEmail
 
@@ -404,11 +417,28 @@ def is_filled_in(kind: type, name: str) -> bool:
     )
 
 
+def saved_fields(value: Any) -> Values:
+    """Return what is saved of a record."""
+    kind: type = type(value)
+    names = field_names(kind) or ()
+    values = {name: getattr(value, name) for name in names if hasattr(value, name)}
+    unset = [name for name in names if name not in values and is_filled_in(kind, name)]
+    if is_model(kind):
+        values[MODEL] = value.model_fields_set, value.model_extra, value.__pydantic_private__
+        unset += [name for name in value.__private_attributes__ if not hasattr(value, name)]
+    if unset:
+        values[UNSET] = unset
+    values |= getattr(value, "__dict__", {})
+    values.pop("__orig_class__", None)  # left by a call such as Box[int](1)
+    values.pop("_sa_instance_state", None)  # a row's link to its session
+    return values
+
+
 class ByName(pickle.Pickler):
     """Pickles fields by name, so that a later version of the program can add fields."""
 
     build: Callable[[type, Values], object] = staticmethod(record)
-    unused: dict[type, Values] | None = None  # collects the defaults that all records have
+    unused: Unused | None = None  # it collects them
 
     def reducer_override(self, value: Any) -> Any:
         kind: type = type(value)
@@ -423,16 +453,7 @@ class ByName(pickle.Pickler):
             return kind, (str(value),)
         if names is None:
             return NotImplemented
-        values = {name: getattr(value, name) for name in names if hasattr(value, name)}
-        unset = [name for name in names if name not in values and is_filled_in(kind, name)]
-        if is_model(kind):
-            values[MODEL] = value.model_fields_set, value.model_extra, value.__pydantic_private__
-            unset += [name for name in value.__private_attributes__ if not hasattr(value, name)]
-        if unset:
-            values[UNSET] = unset
-        values |= getattr(value, "__dict__", {})
-        values.pop("__orig_class__", None)  # left by a call such as Box[int](1)
-        values.pop("_sa_instance_state", None)  # a row's link to its session
+        values = saved_fields(value)
         if self.unused is not None and (defaults := self.unused.get(kind)) != {}:
             self.unused[kind] = equal_in(values, defaults or defaults_in(kind, values))
         return self.build, (kind, values)
@@ -490,8 +511,7 @@ class Numbered(Canonical):
             number, _ = self.visited[id(value)]
             return number
         kind: type = type(value)
-        if isinstance(value, (dict, set, frozenset)) and has_changed_keys(value):
-            raise TypeError("the hash of a key has changed since it was added")
+        check_keys(value)
         if is_mutable(kind):
             self.visited[id(value)] = len(self.visited), value
         return super().persistent_id(value)
@@ -516,13 +536,16 @@ class Linked(ByName):
         return record, (kind, fields), (None, values) if needs_setattr else values
 
 
-def has_changed_keys(container: Collection[object]) -> bool:
-    """A copy keeps the stored hashes, while keys from an iterator are hashed again.
+def check_keys(value: object) -> None:
+    """Raise TypeError if this is a dict or set in which a key can no longer be found.
 
-    The copy of an OrderedDict does not keep them; see `loses_ordered_keys`.
+    A copy keeps the stored hashes, while keys from an iterator are hashed again. The copy of an
+    OrderedDict does not keep them; see `loses_ordered_keys`.
     """
-    copy = set(dict(container) if isinstance(container, dict) else container)
-    return copy != set(iter(container))
+    if isinstance(value, (dict, set, frozenset)):
+        copy = set(dict(value) if isinstance(value, dict) else value)
+        if copy != set(iter(value)):
+            raise TypeError("the hash of a key has changed since it was added")
 
 
 def is_constant(value: object) -> bool:
@@ -562,7 +585,7 @@ class Restricted(pickle.Unpickler):
         if module.startswith("dengine.") and name == record.__name__:
             return record
         for place in (module, self.machine_module) if module in SCRIPTS else (module,):
-            found: object = sys.modules.get(place)
+            found: object = sys.modules.get(PUBLIC_MODULES.get(place, place))
             for part in name.split("."):
                 found = getattr(found, part, None)
             if found is re.compile or (isinstance(found, type) and is_plain(found)):
@@ -599,61 +622,81 @@ def canonical(value: object) -> bytes:
     return out.getvalue()
 
 
-def digest_of(attributes: dict[str, object], with_cycles: bool) -> bytes:
-    """Hash the attributes. Raise TypeError if one is not plain data.
+def digest_of(attributes: Values, with_cycles: bool) -> bytes:
+    """Hash the attributes as 0.10 does. Raise TypeError if one is not plain data.
 
     Unless `with_cycles`, return b"" if the data refers to itself, or is nested very deeply.
     """
     out = io.BytesIO()
-    numbered = Numbered(out)
+    write = Numbered(out).dump if with_cycles else lambda item: out.write(canonical(item))
+    return blake2b(out.getvalue(), DIGEST) if write_each(attributes, write, with_cycles) else b""
+
+
+def write_each(attributes: Values, write: Callable[[object], object], with_cycles: bool) -> bool:
+    """Write each name with its value. Return False or raise in the cases that `digest_of` names."""
     for name, value in sorted(attributes.items()):
         try:
-            if with_cycles:
-                numbered.dump((name, value))
-            else:
-                out.write(canonical((name, value)))
+            write((name, value))
         except SAVE_ERRORS as error:
             if isinstance(error, (ValueError, RecursionError)) and not with_cycles:
-                return b""
+                return False
             raise TypeError(f"the attribute {name} cannot be saved: {reason(error)}") from None
-    return blake2b(out.getvalue(), DIGEST)
+    return True
 
 
-def dump_linked(attributes: Values, out: io.BytesIO, unused: dict[type, Values] | None) -> None:
-    """Write data with cycles, and read it back, since a half-built record can lose fields."""
-    out.write(digest := digest_of(attributes, with_cycles=True))
+def dump_pickle(pickler: type[ByName], attributes: Values, unused: Unused | None) -> bytes:
+    out = io.BytesIO()
+    writer = pickler(out, PROTOCOL)
+    writer.unused = unused
+    # Pickle would name these by a module that other Pythons lack, where 0.10 could not load them.
+    # So they are written first and put into its memo. `Machine.save` must keep its bytes.
+    moved = [kind for kind in PATHS if kind.__module__ != "pathlib" and unused is not None]
+    for kind in moved:
+        out.write(pickle.GLOBAL + f"pathlib\n{kind.__name__}\n".encode())
+        out.write(pickle.MEMOIZE + pickle.POP)
+    writer.memo = {id(kind): (index, kind) for index, kind in enumerate(moved)}
+    writer.dump(attributes)
+    return out.getvalue()
+
+
+def dump_checked(attributes: Values, unused: Unused | None, digest_with: DigestOf) -> bytes:
+    """Return the digest and the pickle. Data with cycles is read back, as it can lose fields."""
+    if digest := digest_with(attributes, False):
+        with suppress(*SAVE_ERRORS):
+            return digest + dump_pickle(ByName, attributes, unused)
+    digest = digest_with(attributes, True)
     with suppress(*SAVE_ERRORS):
-        (pickler := Linked(out, PROTOCOL)).unused = unused
-        pickler.dump(attributes)
-        data = out.getvalue()
-        if digest_of(loads(data), with_cycles=True) == digest and not loses_ordered_keys(data):
-            return
+        data = digest + dump_pickle(Linked, attributes, unused)
+        if digest_with(loads(data), True) == digest and not loses_ordered_keys(data):
+            return data
+    digest_of(attributes, with_cycles=True)  # names an attribute that pickle cannot write
     raise TypeError("the attributes cannot be saved: they have a cycle that cannot be restored")
 
 
 def dumps(
-    attributes: Values, initial: Collection[str] = (), unused: dict[type, Values] | None = None
+    attributes: Values,
+    initial: Collection[str] = (),
+    unused: Unused | None = None,
+    digest_with: DigestOf = digest_of,
 ) -> bytes:
     """Serialize the attributes. Raise TypeError, naming the attribute, if one is not plain data.
 
     The `initial` names that have been deleted follow in a second pickle, which 0.3 ignores.
     """
-    out = io.BytesIO()
-    if digest := digest_of(attributes, with_cycles=False):
-        out.write(digest)
-        (pickler := ByName(out, PROTOCOL)).unused = unused
-        pickler.dump(attributes)
-    else:
-        dump_linked(attributes, out, unused)
+    data = dump_checked(attributes, unused, digest_with)
     if deleted := {*initial} - attributes.keys():
-        out.write(DELETED + pickle.dumps(sorted(deleted), PROTOCOL))
-    return out.getvalue()
+        data += DELETED + pickle.dumps(sorted(deleted), PROTOCOL)
+    if (callback := on_dump.get()) is not None:
+        callback(attributes, data)
+    return data
 
 
-def dumps_with_defaults(attributes: Values, initial: Values) -> tuple[bytes, Defaults]:
+def dumps_with_defaults(
+    attributes: Values, initial: Values, digest_with: DigestOf = digest_of
+) -> tuple[bytes, Defaults]:
     """Also note the fields and attributes that another program can drop without a loss."""
-    unused: dict[type, Values] = {}
-    data = dumps(attributes, initial, unused)
+    unused: Unused = {}
+    data = dumps(attributes, initial, unused, digest_with)
     defaults = {
         full_name(kind): {name: name in found for name in field_names(kind) or ()}
         for kind, found in unused.items()

@@ -1,0 +1,91 @@
+"""Checks that generated states hash the same on several Pythons, and that each loads all saves.
+
+    python -m tests.campaigns.saved_states [--states 1000] [--released DIRECTORY] PYTHON...
+
+The interpreters need msgspec, attrs and pydantic, but not the compiled core. With `--released`,
+that release also saves each state on each Python, and loads what this version has saved.
+"""
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+import tempfile
+from functools import cache
+from pathlib import Path
+
+from dengine._machines import serialization
+from tests.machines.states import state
+
+ROOT = Path(__file__).resolve().parents[2]
+IS_RELEASED = not Path(serialization.__file__).with_name("digests.py").exists()
+if not IS_RELEASED:
+    from dengine._machines import digests
+
+
+def save(seed):
+    if IS_RELEASED:
+        return serialization.dumps(state(seed))
+    return serialization.dumps_with_defaults(state(seed), {}, digests.digest_of)[0]
+
+
+def hash_of(attributes):
+    """The release's hash depends on Python, but a loaded state is compared within one process."""
+    if IS_RELEASED:
+        return serialization.dumps(serialization.loads(serialization.dumps(attributes)))[:8]
+    return digests.hash_of(attributes)
+
+
+@cache
+def expected(seed):
+    return hash_of(state(seed))
+
+
+def check(path):
+    """Return the seeds whose saved states differ from the generated ones."""
+    is_portable = not IS_RELEASED and path.name.startswith("new")
+    for seed, text in enumerate(json.loads(path.read_text())):
+        data = bytes.fromhex(text)
+        if hash_of(serialization.loads(data)) != expected(seed) or (
+            is_portable and data[: serialization.DIGEST] != expected(seed)
+        ):
+            yield seed
+
+
+def work(step, place, count):
+    """Run one step in one interpreter. Return whether it has failed."""
+    if step == "save":
+        Path(place).write_text(json.dumps([save(seed).hex() for seed in range(int(count))]))
+        return False
+    paths = sorted(Path(place).glob("new*" if IS_RELEASED else "*"))
+    wrong = {path.name: seeds for path in paths if (seeds := [*check(path)])}
+    release = "the release" if IS_RELEASED else "this version"
+    print(f"{release} on {sys.version.split()[0]}: {len(paths)} x {count} states, wrong: {wrong}")
+    return bool(wrong)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("pythons", nargs="+")
+    parser.add_argument("--states", default="1000")
+    parser.add_argument("--released", type=Path)
+    options = parser.parse_args()
+    trees = {"new": ROOT} | ({"old": options.released.resolve()} if options.released else {})
+
+    def run(python, tree, *arguments):
+        command = [python, "-P", "-m", __spec__.name, "--work", *arguments, options.states]
+        return subprocess.call(command, env=os.environ | {"PYTHONPATH": f"{tree}:{ROOT}"})
+
+    with tempfile.TemporaryDirectory() as place:
+        runs = [(each, name, tree) for each in options.pythons for name, tree in trees.items()]
+        statuses = [
+            run(python, tree, "save", f"{place}/{name}-{number}")
+            for number, (python, name, tree) in enumerate(runs)
+        ]
+        statuses += [run(python, tree, "check", place) for python, _, tree in runs]
+    return any(statuses)
+
+
+if __name__ == "__main__":
+    sys.exit(work(*sys.argv[2:]) if sys.argv[1:2] == ["--work"] else main())
