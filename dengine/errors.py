@@ -178,6 +178,8 @@ class PartialWriteError(Error):
 class ResultError(Error):
     """A state machine's call succeeded, but its result cannot be returned. Its changes are kept."""
 
+    _plain: bytes | None = None  # the result as MessagePack, if a caller without its class gets it
+
 
 class ClosedError(Error):
     """The node or store is closed."""

@@ -10,9 +10,10 @@ from functools import cache
 from typing import Any, NamedTuple
 
 from dengine._machines.base import Machine
-from dengine._machines.method import DECODER, ENCODER, Method, plain
+from dengine._machines.method import DECODER, ENCODER, ChangedError, Method, plain
 from dengine._model.interrupts import pass_interrupt
 from dengine._system.reasons import reason, summary
+from dengine._values import offsets
 from dengine.errors import Error, OutcomeUnknownError, Refused, RequestError, ResultError
 
 RETENTION_MS = 60_000  # how long a result is kept for retries, at most
@@ -27,6 +28,7 @@ ENDS_COROUTINES = StopIteration, StopAsyncIteration
 SUCCEEDED = ""
 REFUSED = "refused"
 FAILED = "failed"
+CHANGED = "changed"  # only in a correction, with the message and the result as plain data
 DONE = "the command was done"  # begins the message of a FAILED outcome if only its result failed
 ARGUMENTS = re.compile(r"^(the command [^\[]+/\d+) \[.*?\](?= failed| was refused)")
 
@@ -55,11 +57,15 @@ class ResultCache:
         # Command number -> (encoded result, this node's full error message). They are not
         # replicated, so one holds only while the entry is the one that this node computed.
         self.details: dict[int, tuple[bytes, str]] = {}
+        # Command number -> the encoded outcome for its caller, where the entry has lost an offset
+        # or another part of the result. They are saved, but not compared.
+        self.corrections: dict[int, bytes] = {}
         # The results that this node's callers wait for, by the command's seed and number. They
         # outlast eviction, and are not replicated. Other threads add and remove seeds.
         self.awaited: dict[int, dict[int, Entry]] = {}
 
-    def load(self, entries: Iterable[tuple[int, Entry]]) -> None:
+    def load(self, entries: Iterable[tuple[int, Entry]], corrections: dict[int, bytes]) -> None:
+        self.corrections = corrections
         self.entries = OrderedDict((number, (at_ms, result)) for number, (at_ms, result) in entries)
         self.size = sum(len(result) for _, result in self.entries.values())
 
@@ -67,26 +73,23 @@ class ResultCache:
         self, number: int, at_ms: int, value: Any, ok: bool, seed: int = 0, detail: str = ""
     ) -> None:
         """Store a command's result, or its exception if not `ok`, and evict old entries."""
-        if ok:
-            returned = value
+        returned, has_returned = value, ok
+        if has_returned:
             value, ok = for_caller(returned, True)
-            if not ok:  # the entry must equal that of 0.4, which does not check for losses
-                detail = str(value)
-                value, ok = for_caller(returned, True, checked=False)
-        kind = SUCCEEDED
-        if not ok:
-            kind = REFUSED if isinstance(value, Refused) else FAILED
-        try:
-            result = ENCODER.encode((kind, value if ok else message_of(value)))
-        except Exception as error:  # e.g. an integer too large for MessagePack
-            result = ENCODER.encode((FAILED, message_of(unencodable_result(str(error)))))
+        result = encoded(value, ok)
+        self.corrections.pop(number, None)
+        if has_returned and (
+            not ok or (0xFF in result and offsets.may_have_offsets(value, result))
+        ):
+            self.corrections[number] = correction(value, ok)
+            result = encoded(*for_caller(returned, True, checked=False))  # as in all releases
         _, replaced = self.entries.pop(number, (0, b""))
         self.size -= len(replaced)
         self.entries[number] = at_ms, result
         if detail:
             self.details[number] = result, detail[:MAX_DETAIL_CHARS]
         if (awaited := self.awaited.get(seed)) is not None:
-            awaited[number] = at_ms, result
+            awaited[number] = at_ms, self.corrections.get(number, result)
         self.size += len(result)
         while self.entries:
             oldest_ms, _ = next(iter(self.entries.values()))
@@ -95,6 +98,7 @@ class ResultCache:
                 break
             oldest, (_, evicted) = self.entries.popitem(last=False)
             self.details.pop(oldest, None)
+            self.corrections.pop(oldest, None)
             self.size -= len(evicted)
 
     def get(self, number: int) -> Outcome:
@@ -104,7 +108,7 @@ class ResultCache:
         )
         if entry is None:
             return outcome_unknown("has run, but its result has expired"), False
-        _, result = entry
+        result = self.corrections.get(number, entry[1])
         try:
             kind, value = DECODER.decode(result)
         except (TypeError, ValueError, RecursionError) as error:  # e.g. keys that are dataclasses
@@ -114,9 +118,28 @@ class ResultCache:
             kind, value = kind or FAILED, detail
         if kind == SUCCEEDED:
             return value, True
+        if kind == CHANGED:
+            return changed_result(*value), False
         if kind == FAILED and value.startswith(DONE):
             return ResultError(value), False
         return (Refused if kind == REFUSED else RequestError)(without_arguments(value)), False
+
+
+def encoded(value: Any, ok: bool) -> bytes:
+    kind = SUCCEEDED if ok else REFUSED if isinstance(value, Refused) else FAILED
+    try:
+        return ENCODER.encode((kind, value if ok else message_of(value)))
+    except Exception as error:  # e.g. an integer too large for MessagePack
+        return ENCODER.encode((FAILED, message_of(unencodable_result(str(error)))))
+
+
+def correction(value: Any, ok: bool) -> bytes:
+    """Like `encoded`, but with the offsets, or with the plain form of a changed result."""
+    if ok:
+        return offsets.packed((SUCCEEDED, value))
+    if value._plain is None:
+        return encoded(value, ok)
+    return ENCODER.encode((CHANGED, (message_of(value), value._plain)))
 
 
 def without_arguments(message: str) -> str:
@@ -132,6 +155,8 @@ def for_caller(value: object, ok: bool, checked: bool = True) -> Outcome:
         if type(value) is not Typed:
             return plain(value, checked), True
         return value.method.result(value.value, checked), True
+    except ChangedError as error:
+        return changed_result(f"{DONE}, but {how_changed(error)}", error.plain), False
     except Exception as error:  # encoding a user's object can raise anything
         pass_interrupt(error)
         # Only the ResultCache asks for an unchecked result, and its text must not change.
@@ -144,12 +169,23 @@ def run_query(machine: Machine, method: Method, args: Sequence[object]) -> Any:
     Where possible, the new exception is also an instance of the original class.
     """
     try:
-        return method.result(method.function(machine, *args))
+        value = method.function(machine, *args)
     except (Error, KeyboardInterrupt):
         raise
     except BaseException as error:
         pass_interrupt(error)
         raise query_error(method, error).with_traceback(error.__traceback__) from None
+    try:
+        return method.result(value)
+    except ChangedError as error:
+        message = f"the query {method.name} has run, but {how_changed(error)}"
+        raise changed_result(message, error.plain) from None
+    except Exception as error:  # encoding a user's object can raise anything
+        pass_interrupt(error)
+        raise ResultError(
+            f"what the query {method.name} returned is no plain data: {reason(error)}; "
+            "return numbers, text, bytes, lists and dicts"
+        ) from None
 
 
 def query_error(method: Method, error: BaseException) -> Exception:
@@ -185,6 +221,16 @@ def unencodable_result(why: str) -> ResultError:
         f"{DONE}, and what it returned is no plain data: {why}; "
         "return numbers, text, bytes, lists and dicts"
     )
+
+
+def how_changed(error: ChangedError) -> str:
+    return f"its result would change: {error}; annotate its exact type, or convert it to plain data"
+
+
+def changed_result(message: str, plain: bytes) -> ResultError:
+    error = ResultError(message)
+    error._plain = plain
+    return error
 
 
 def message_of(error: BaseException) -> str:

@@ -19,7 +19,7 @@ from dengine._model.types import Decode
 from dengine._system.reasons import reason
 from dengine._values import losses, models, offsets
 from dengine._values.decoders import decodable, decode_model, decoder_of, with_defaults
-from dengine._values.differences import Part, are_same
+from dengine._values.differences import Part, are_equal, are_same
 from dengine._values.records import (
     SCALARS,
     by_field,
@@ -41,7 +41,16 @@ RESERVED = ("timeout", "consistency")  # reserved: every call accepts these
 SHALLOW = 50  # levels of an argument that can always be saved, and of the state around a deeper one
 NO_CONTAINERS = bytes([*range(0x80), *range(0xA0, 0xDC), *range(0xE0, 0x100)])  # in MessagePack
 MASK = b"*" * 10  # what pydantic writes for a secret
-check_plain = losses.checker(Any, is_declared_only=True)
+check_plain = losses.checker(Any)
+check_hidden = losses.checker(Any, is_declared_only=True)
+
+
+class ChangedError(ValueError):
+    """A result was copied with a change that only a caller who knows its class would notice."""
+
+    def __init__(self, why: str, copy: object) -> None:
+        super().__init__(why)
+        self.plain = offsets.packed(copy)
 
 
 class Method:
@@ -129,7 +138,8 @@ class Method:
             with suppress(TypeError):  # msgspec does not support the annotation
                 kind = decodable(declared)
                 self.decode_result = decoder_of(msgspec.msgpack, kind)
-                self.check_result = losses.checker(kind, is_declared_only=True)
+                self.check_result = losses.checker(kind)
+                self.check_declared = losses.checker(kind, is_declared_only=True)
         if self.decode_result is not None:
             types = types_in(declared)
             self.reinitializes = any(map(has_initializer, types))  # decoding may alter a result
@@ -271,19 +281,28 @@ class Method:
     def result(self, value: object, checked: bool = True) -> Any:
         """Copy a result, converting it to the annotated type if possible. May raise TypeError.
 
-        If `checked`, raise ValueError if the copy has lost a part, such as a secret.
+        If `checked`, keep its offsets, and raise ValueError unless the copy is equal. That is a
+        ChangedError unless it has lost a part, such as a secret.
         """
         if self.decode_result is None:
-            return plain(value, checked)
+            return value if type(value) in SCALARS else plain(value, checked)
+        source = value
         data = ENCODER.encode(value)
+        if 0xFF in data and checked and offsets.may_have_offsets(value, data):
+            data = ENCODER.encode(source := offsets.with_offsets(value))
         try:
             copy = self.decode_result(data)
             if self.reinitializes and ENCODER.encode(copy) != data:
-                undo_initializers(copy, builtins(value))
+                undo_initializers(copy, builtins(source))
         except msgspec.ValidationError:
             return plain(value, checked)
-        if checked and (self.has_records or MASK in data):
-            self.check_result(value, copy)
+        if checked and (self.has_records or not are_equal(value, copy)):
+            try:
+                self.check_result(value, copy)
+            except ValueError as error:
+                if self.has_records or MASK in data:
+                    self.check_declared(value, copy)
+                raise ChangedError(str(error), copy) from None
         return copy
 
     def received(self, value: object) -> Any:
@@ -431,7 +450,15 @@ def plain(value: object, checked: bool = False) -> object:
     """Copy a result so that it shares nothing with the state. Raise as `Method.result` does."""
     if type(value) in SCALARS:
         return value
-    copy = DECODER.decode(data := ENCODER.encode(value))
-    if checked and MASK in data:
-        check_plain(value, copy)
+    data = ENCODER.encode(value)
+    if 0xFF in data and checked and offsets.may_have_offsets(value, data):
+        data = ENCODER.encode(offsets.with_offsets(value))
+    copy = DECODER.decode(data)
+    if checked and not are_equal(value, copy):
+        try:
+            check_plain(value, copy)
+        except ValueError as error:
+            if MASK in data:
+                check_hidden(value, copy)
+            raise ChangedError(str(error), copy) from None
     return copy

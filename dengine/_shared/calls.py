@@ -6,14 +6,15 @@ Pickles name `rebuild` and `SharedMachine`. The primitives that wait are in back
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Self, cast
 
 import dengine
 from dengine import _later as later
 from dengine._api.interfaces import MachineProxy
 from dengine._shared.attachment import CONNECT_S, Attachment
-from dengine.errors import RequestError
+from dengine.errors import RequestError, ResultError
 
 if TYPE_CHECKING:
     from dengine._core.shared.calls import EngineCalls, SharedCalls, StoreCalls
@@ -141,4 +142,25 @@ class SharedMachine(MachineProxy):
                 retry="in_session" if method is None or method.changes else "always",
             )
 
-        return call
+        return call if method else partial(as_plain_data, call)
+
+
+def as_plain_data(call: Callable[..., Any], /, *args: object, **named: object) -> object:
+    """Make a call for a process that lacks the machine's class, and so expects plain data."""
+
+    def result_in(error: ResultError) -> object:
+        if error._plain is None:
+            raise error
+        return later.msgspec.msgpack.decode(error._plain)
+
+    async def awaited(pending: Awaitable[object]) -> object:
+        try:
+            return await pending
+        except ResultError as error:
+            return result_in(error)
+
+    try:
+        result = call(*args, **named)
+    except ResultError as error:
+        return result_in(error)
+    return awaited(result) if hasattr(result, "__await__") else result

@@ -20,6 +20,9 @@ from dengine._values.records import encode_model, is_model, is_untyped, types_in
 KEPT = (bytes, bytearray, memoryview, msgspec.msgpack.Ext, msgspec.Raw)
 pack = msgspec.msgpack.Encoder(enc_hook=lambda _: None).encode
 find_timestamp = re.compile(rb"\xff(?<=[\xd6\xd7\x0c]\xff)").search
+to_json = msgspec.json.Encoder(enc_hook=encode_model).encode
+find_offset = re.compile(rb':\d\d"(?<=[+-]\d\d:\d\d")').search
+pack_whole = msgspec.msgpack.Encoder(enc_hook=encode_model).encode
 
 
 def may_have_datetimes(kind: object) -> bool:
@@ -31,6 +34,30 @@ def has_lost_offsets(written: object, data: bytes, read: object) -> bool:
         with ignoring(TypeError):
             return as_plain(written) != as_plain(read)
     return False
+
+
+def may_have_offsets(value: object, data: bytes) -> bool:
+    """Return False if `data`, the value as MessagePack, has certainly lost no offset."""
+    if isinstance(value, datetime):
+        return bool(value.utcoffset())
+    if 0xFF not in data or not find_timestamp(data):
+        return False
+    try:
+        return find_offset(to_json(value)) is not None
+    except (TypeError, ValueError):  # JSON lacks its keys
+        return any(map(has_offset, within(value)))
+
+
+def has_offset(part: object) -> bool:
+    if isinstance(part, dict):  # `within` leaves out its keys
+        return any(map(has_offset, within([*part])))
+    return isinstance(part, datetime) and bool(part.utcoffset())
+
+
+def packed(value: object) -> bytes:
+    """Return a result as MessagePack, with its offsets."""
+    data = pack_whole(value)
+    return pack_whole(with_offsets(value)) if may_have_offsets(value, data) else data
 
 
 def with_offsets(value: object) -> Any:

@@ -2,7 +2,7 @@
 
 import sys
 from dataclasses import dataclass
-from datetime import date
+from datetime import date, datetime
 from decimal import Decimal
 
 import dengine
@@ -64,3 +64,19 @@ class Bank(dengine.Machine):
     @dengine.query
     def show(self, untyped: dict) -> str:
         return repr(untyped)
+
+    @dengine.command
+    def book(self, start: datetime) -> dict[str, list[datetime]]:
+        return self.booked(start)
+
+    @dengine.query
+    def booked(self, start: datetime) -> dict[str, list[datetime]]:
+        return {"starts": [start]}
+
+    @dengine.command
+    def quote(self, price: Decimal, start: datetime) -> dict:
+        return self.quoted(price, start)
+
+    @dengine.query
+    def quoted(self, price: Decimal, start: datetime) -> dict:
+        return {"price": price, "start": start}

@@ -2,7 +2,7 @@
 
 import uuid
 from dataclasses import dataclass
-from datetime import date
+from datetime import date, datetime
 from decimal import Decimal
 
 import pytest
@@ -12,6 +12,7 @@ from dengine import errors
 from tests.contract.bank import Bank, Payment
 
 DAY = date(2026, 2, 28)
+START = datetime.fromisoformat("2030-01-01T00:30:00+09:00")
 
 
 @pytest.fixture
@@ -81,3 +82,16 @@ def test_an_untyped_argument_must_be_plain_data(db):
     assert bank.show({1: (2.5, None)}) == "{1: [2.5, None]}"
     with pytest.raises(errors.RequestError, match="`Decimal` would be read as `str`"):
         bank.show({"ann": Decimal("9.50")})
+
+
+def test_result_keeps_its_offset(db):
+    bank = db.machine("bank", Bank)
+    for result in (bank.book(START), bank.booked(START)):
+        assert [each.isoformat() for each in result["starts"]] == [START.isoformat()]
+
+
+def test_result_that_would_change_is_an_error(db):
+    bank = db.machine("bank", Bank)
+    for call in (bank.quote, bank.quoted):
+        with pytest.raises(errors.ResultError, match="`Decimal` would be read as `str`"):
+            call(Decimal("9.50"), START)

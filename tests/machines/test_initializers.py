@@ -14,7 +14,7 @@ import pydantic
 import pytest
 
 import dengine
-from dengine._machines.method import builtins, methods_of
+from dengine._machines.method import ChangedError, builtins, methods_of
 from dengine._machines.serialization import dumps, loads
 from tests.machines.programs import as_if_killed, declare
 
@@ -261,12 +261,15 @@ class Doubled(Generic[T]):
         (tuple[Doubled[int], set[Doubled[int]]], kept := (Doubled(1), {Doubled(0)}), kept),
     ],
 )
-def test_result_that_cannot_be_rebuilt_is_plain_data(kind, value, expected):
+def test_result_that_cannot_be_rebuilt_is_only_plain_data(kind, value, expected):
     class Book(dengine.Machine):
         @dengine.query
         def read(self) -> kind: ...
 
-    assert methods_of(Book)["read"].result(value) == expected
+    try:
+        assert methods_of(Book)["read"].result(value) == value == expected
+    except ChangedError as error:
+        assert msgspec.msgpack.decode(error.plain) == expected  # noqa: PT017
 
 
 @pytest.mark.parametrize(

@@ -28,6 +28,7 @@ from dengine._server.http.handler import (
 from dengine._server.http.leases import revision
 from dengine._server.http.ranges import consistency
 from dengine._system.reasons import reason
+from dengine._values import offsets
 from dengine._values.records import encode_model
 from dengine.errors import Error, Refused, RequestError, ResultError
 
@@ -69,6 +70,7 @@ class Machines:
     async def call(self, request: Request) -> Response:
         machine, name = method_of(request)
         work = gate.current()
+        packed = request.headers.get("accept") == MSGPACK
         try:
             policy = consistency(request.raw_parameters("consistency"))
             changes = self.changes(machine, name)
@@ -91,16 +93,20 @@ class Machines:
         except Refused as error:
             return problem_response(str(error), "refused", 406, revision(self.engine))
         except ResultError as error:
-            return problem_response(f"{sentence(str(error))}.", "no_json", 500)
+            if packed or error._plain is None:  # only a client that names the class asks for that
+                return problem_response(f"{sentence(str(error))}.", "no_json", 500)
+            result = msgspec.msgpack.decode(error._plain)
         except Error as error:
             summary = getattr(error, "summary", None)  # set for an exception in a query
             return error_response(error if summary is None else RequestError(summary), "bad_call")
         work.is_final = changes
         await gate.admit(gate.SMALL)  # the result holds memory, so it waits behind no large read
-        packed = request.headers.get("accept") == MSGPACK
         try:
-            body = (msgspec.msgpack if packed else msgspec.json).encode(
-                {"result": result}, enc_hook=encode_model
+            found = {"result": result}
+            body = (
+                offsets.packed(found)
+                if packed
+                else msgspec.json.encode(found, enc_hook=encode_model)
             )
         except (TypeError, ValueError, ArithmeticError) as error:  # such as a huge integer
             return problem_response(

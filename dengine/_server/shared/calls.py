@@ -9,6 +9,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from msgspec import Raw
+
+import dengine
 from dengine._api.transact import RevisionGoneError
 from dengine._core.calls import leases
 from dengine._core.calls.pacing import SMALL_BYTES
@@ -212,12 +215,12 @@ class Calls:
     def do_renew(self, call: Call, ids: list[int]) -> Awaitable[list[int]]:
         return leases.renew(self.engine, ids, timeout=call.timeout)
 
-    def do_machine(
+    async def do_machine(
         self, call: Call, machine: str, name: str, args: list[object], named: dict[str, object]
     ) -> object:
         if self.server.runner is None:
             raise RequestError("this store has no machines")
-        return self.server.runner.call(
+        result = await self.server.runner.call(
             machine,
             name,
             args,
@@ -227,6 +230,7 @@ class Calls:
             call.timeout,
             in_session=True,
         )
+        return Raw(dengine._values.offsets.packed(result))
 
     async def do_machine_state(self, _: Call) -> tuple[bytes, int, list[int]]:
         """Return what a process needs to try its own state machines before it restarts this one."""
