@@ -30,25 +30,26 @@ def save(seed):
     return serialization.dumps_with_defaults(state(seed), {}, digests.digest_of)[0]
 
 
-def hash_of(attributes):
-    """The release's hash depends on Python, but a loaded state is compared within one process."""
-    if IS_RELEASED:
-        return serialization.dumps(serialization.loads(serialization.dumps(attributes)))[:8]
-    return digests.hash_of(attributes)
+@cache
+def expected(seed):
+    return hash_of_loaded(save(seed)) if IS_RELEASED else digests.hash_of(state(seed))
 
 
 @cache
-def expected(seed):
-    return hash_of(state(seed))
+def hash_of_loaded(data):
+    """The release's hash depends on Python, but it is compared only within this process."""
+    loaded = serialization.loads(data)
+    if IS_RELEASED:
+        return serialization.digest_of(loaded, False) or serialization.digest_of(loaded, True)
+    return digests.hash_of(loaded)
 
 
 def check(path):
-    """Return the seeds whose saved states differ from the generated ones."""
-    is_portable = not IS_RELEASED and path.name.startswith("new")
-    for seed, text in enumerate(json.loads(path.read_text())):
-        data = bytes.fromhex(text)
-        if hash_of(serialization.loads(data)) != expected(seed) or (
-            is_portable and data[: serialization.DIGEST] != expected(seed)
+    """Yield the seeds whose saved states differ from the generated ones."""
+    has_digests = not IS_RELEASED and path.name.startswith("new")
+    for seed, data in enumerate(map(bytes.fromhex, json.loads(path.read_text()))):
+        if hash_of_loaded(data) != expected(seed) or (
+            has_digests and data[: serialization.DIGEST] != expected(seed)
         ):
             yield seed
 

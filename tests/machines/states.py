@@ -20,6 +20,7 @@ from uuid import UUID
 import attrs
 import msgspec
 import pydantic
+from pydantic import ByteSize, HttpUrl, NameEmail, SecretStr  # a load imports no module
 
 
 class Color(enum.Enum):
@@ -107,10 +108,10 @@ LEAVES = [
     *HASHABLE,
     lambda r: float("nan"),
     lambda r: bytearray(r.randbytes(3)),
-    lambda r: parsed(pydantic.HttpUrl, f"https://example.com/{r.randrange(99)}"),
-    lambda r: pydantic.ByteSize(r.randrange(99)),
-    lambda r: pydantic.SecretStr(str(r.randrange(99))),
-    lambda r: pydantic.NameEmail("Ann", f"{r.randrange(99)}@example.com"),
+    lambda r: parsed(HttpUrl, f"https://example.com/{r.randrange(99)}"),
+    lambda r: ByteSize(r.randrange(99)),
+    lambda r: SecretStr(str(r.randrange(99))),
+    lambda r: NameEmail("Ann", f"{r.randrange(99)}@example.com"),
     lambda r: Model(value=1, at=f"2030-01-01T00:30+0{r.randrange(9)}:00"),
 ]
 # Each takes a list of hashable values, and a list of any values.
