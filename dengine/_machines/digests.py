@@ -95,7 +95,8 @@ class Writer:
         stack: list[tuple[object, Iterator[Any]]] = [(None, iter((root,)))]
         while stack:
             for value in stack[-1][1]:
-                if (kind := type(value)) in TOKENS:
+                kind: type = type(value)
+                if kind in TOKENS:
                     tokens.append(value)
                     continue
                 if with_cycles and self.refer_to(value):
@@ -122,7 +123,7 @@ class Writer:
             self.tokens.append(("@", self.visited[id(value)][0]))
             return True
         serialization.check_keys(value)
-        if serialization.is_mutable(type(value)):
+        if serialization.is_mutable(value.__class__):
             self.visited[id(value)] = len(self.visited), value
         elif self.unfinished.get(id(value)) == len(self.visited):  # nothing mutable is in between
             raise ValueError("it has a cycle of frozen objects")
