@@ -4,6 +4,7 @@ base            `Machine`, `command` and `query`
 method          the encoding of one method's arguments and results
 shapes          which arguments and fields a command can decode
 serialization   the default `save` and `load`
+digests         the hash of a state
 command_results results, errors, and the result cache for retries
 sources         hashes of the machines' source code
 mentions        the globals and attributes in a piece of syntax

@@ -22,7 +22,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 from dengine import _later as later
 from dengine._core.calls.machine_loop import CommandContext
 from dengine._digest import blake2b
-from dengine._machines import serialization
+from dengine._machines import digests, serialization
 from dengine._machines.base import Machine, attachment, methods
 from dengine._machines.command_results import Entry, ResultCache, Typed, describe
 from dengine._machines.initial import Assignments, keep_original, load_anew
@@ -44,6 +44,8 @@ from dengine.errors import ConfigError, FormatError, Refused, RequestError
 FORMAT = 1  # of `SavedState`
 UNUSED = b"\0initial"  # follows an automatically saved initial state; `Machine.load` ignores it
 NOTES = "\0notes"  # they are saved like an unused machine, and are not compared
+DIGESTS = "\0digests"  # likewise, by machine; absent while a member runs 0.10
+CORRECTIONS = "\0corrections"  # likewise, those of the ResultCache
 USED = "\0used"  # this entry of `Notes.defaults`, which 0.10 ignores, has the used command keys
 REMOVED_FIELDS = "DENGINE_REMOVED_FIELDS"
 
@@ -116,6 +118,11 @@ class SavedState(NamedTuple):
         data = self.machines.get(NOTES)
         return Notes(*DECODER.decode(data.removesuffix(UNUSED))) if data else Notes([], {})
 
+    def extra(self, name: str) -> Any:
+        """Return the DIGESTS or the CORRECTIONS."""
+        data = self.machines.get(name)
+        return DECODER.decode(data.removesuffix(UNUSED)) if data else {}
+
     def machines_in_use(self) -> set[str]:
         """Return the names of the machines that a program needs in order to load this state."""
         used = {name for name, data in self.machines.items() if not data.endswith(UNUSED)}
@@ -152,7 +159,8 @@ class MachineSet:
         self.decimal_settings: object = decimal_settings(self.decimal_context)  # None: changed
         self.cache = ResultCache()
         hashes = {name: self.initial_hashes(name) for name in machines}
-        self.versions = Versions(machines, self.methods, hashes)
+        self.versions = Versions(machines, self.methods, hashes, self.initial_digests())
+        self.unused = {name: digests.hash_of(vars(machines[name])) for name in self.initial_values}
         self.has_dropped = False  # a loaded state had values of a field that was removed
         self.unsaved: dict[str, list[str]] = {}  # by machine, the keys of initial values in use
         self.handlers: dict[bytes, tuple[Handler, DecodeArguments]] = {}  # by command key
@@ -174,6 +182,15 @@ class MachineSet:
             name + INITIAL + attribute: serialization.digest_of({"": value}, with_cycles=True).hex()
             for attribute, value in self.initial_values[name].items()
         }
+
+    def initial_digests(self) -> dict[str, str]:
+        found = {}
+        for name, machine in self.machines.items():
+            if name not in self.initial_values:
+                found[name + INITIAL] = digests.hashed_save(machine.save)[1].hex()
+            for attribute, value in self.initial_values.get(name, {}).items():
+                found[name + INITIAL + attribute] = digests.digest_of({"": value}, True).hex()
+        return found
 
     def ignore_internal_commands(self) -> None:
         """These are handled elsewhere or by some nodes only, and must not count as unknown."""
@@ -241,7 +258,7 @@ class MachineSet:
         differing = {
             key: hash
             for key, hash in versions.differing(versions.of(self.peers())).items()
-            if INITIAL not in key or own.get(key + HASH) != [versions.hashes[key]]
+            if INITIAL not in key or not versions.has_hash(own, key)
         }
         # A peer that announces a new initial value may have saved the old one, and still use it.
         differing |= {
@@ -295,7 +312,12 @@ class MachineSet:
     def dump(self) -> bytes:
         """Serialize all machines and their metadata."""
         notes = Notes([], {USED: {key.decode(): {} for key in sorted(self.used)}})
-        machines = {name: self.save_machine(name, notes) for name in self.machines}
+        has_digests = self.versions.compare_digests([self.node, *self.peers()])
+        found: dict[str, bytes] | None = {} if has_digests else None
+        machines = {name: self.save_machine(name, notes, found) for name in self.machines}
+        for name, extra in (DIGESTS, found), (CORRECTIONS, self.cache.corrections):
+            if extra:
+                machines[name] = ENCODER.encode(extra) + UNUSED
         saved = SavedState(
             format=FORMAT,
             at_ms=self.context.at_ms,
@@ -307,24 +329,39 @@ class MachineSet:
         )
         return ENCODER.encode(saved)
 
-    def save_machine(self, name: str, notes: Notes) -> bytes:
-        """Serialize a machine. Omitting an unused one would change the hash of the state."""
+    def save_machine(self, name: str, notes: Notes, found: dict[str, bytes] | None) -> bytes:
+        """Serialize a machine, and add its digest to `found`, or else hash it as 0.10 does.
+
+        Omitting an unused one would change the hash of the state.
+        """
         machine = self.machines[name]
         if name not in self.initial_values:
-            if (data := machine.save()) == self.initial[name]:
+            if found is None:
+                data = machine.save()
+            else:
+                data, found[name] = digests.hashed_save(machine.save)
+            if data == self.initial[name]:
                 notes.unused.append(name)
             return data
         initial = self.initial_values[name]
-        data, notes.defaults[name] = serialization.dumps_with_defaults(vars(machine), initial)
-        return data + UNUSED if digest_in(data) == digest_in(self.initial[name]) else data
+        digest_of = serialization.digest_of if found is None else digests.digest_of
+        data, notes.defaults[name] = serialization.dumps_with_defaults(
+            vars(machine), initial, digest_of
+        )
+        if found is not None:
+            found[name] = digest_in(data)
+        is_unused = digest_in(data) in (digest_in(self.initial[name]), self.unused[name])
+        return data + UNUSED if is_unused else data
 
     def comparable(self, state: bytes) -> bytes:
         """Return a canonical form of a serialized state, so that equal states give equal bytes."""
         saved = SavedState.decode(state)
+        if found := saved.extra(DIGESTS):
+            return ENCODER.encode(saved._replace(results=[], machines=found))
         machines = {
             name: digest_in(data) if name in self.initial_values else data
             for name, data in saved.machines.items()
-            if name != NOTES
+            if name not in (NOTES, CORRECTIONS)
         }
         programs = [saved.announcements.get(each, {}) for each in (self.node, *self.peers())]
         # A node of 0.10 compares the results until every member has announced its hashes.
@@ -350,7 +387,7 @@ class MachineSet:
         self.context.at_ms = saved.at_ms
         self.context.unchecked_bytes = saved.unchecked_bytes
         self.context.next_ms = saved.next_ms
-        self.cache.load(saved.results)
+        self.cache.load(saved.results, saved.extra(CORRECTIONS))
         defaults = saved.notes().defaults
         self.unsaved = {
             name: self.load_machine(name, saved.machines.get(name), defaults.get(name, {}))

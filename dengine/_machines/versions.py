@@ -21,6 +21,7 @@ ANNOUNCE = b"@announce"  # internal command: node, result of its `Versions.annou
 SOURCE = "@source"
 HASH = "@hash"
 USES = "@uses"
+DIGEST = "@digest"
 UNDO = "@undo"
 INITIAL = ".@initial."
 MAX_ANNOUNCED_BYTES = 512 << 10  # beyond this, it omits details, to fit into a command
@@ -31,6 +32,8 @@ MAX_ANNOUNCED_BYTES = 512 << 10  # beyond this, it omits details, to fit into a 
 # MACHINE.COMMAND/VERSION@hash since 0.10, that version's `Source.hashes`, where "" is unknown
 # MACHINE.COMMAND/VERSION@uses since 0.11, that version's `Source.announced_uses`
 # MACHINE.@initial.NAME@hash   since 0.10, the hash of an attribute's initial value
+# MACHINE.@initial.NAME@digest since 0.11, the same as digests.py defines it
+# MACHINE.@digest              since 0.11, present as it can compare states in that way
 # MACHINE.@undo                since 0.10, present if it undoes refused commands
 Announcement = Mapping[str, Sequence[int | str]]
 
@@ -43,9 +46,11 @@ class Versions:
         machines: Mapping[str, Machine],
         methods: Mapping[str, Mapping[str, Method]],
         initial: Mapping[str, Mapping[str, str]],
+        digests: Mapping[str, str],
     ) -> None:
         self.methods = methods  # by machine name, then by method name
         self.initial = initial  # by machine name, the hashes of MACHINE.@initial.NAME
+        self.digests = digests  # by MACHINE.@initial.NAME
         self.sources = {name: module_hash(type(each)) for name, each in machines.items()}
         self.undoing = {name for name, each in machines.items() if not each.REFUSALS_CHANGE_NOTHING}
         self.code: dict[str, Source] = {
@@ -67,7 +72,7 @@ class Versions:
                     yield machine, name, method
 
     def announcement(self) -> Announcement:
-        found: dict[str, Sequence[int | str]] = {}
+        found: dict[str, Sequence[int | str]] = {f"{name}.{DIGEST}": [] for name in self.methods}
         for machine, name, method in self.commands():
             found[f"{machine}.{name}"] = sorted({method.version, *method.older})
             for each in (method, *method.older.values()):
@@ -75,6 +80,7 @@ class Versions:
                 found[key + HASH] = self.code[key].hashes
                 found[key + USES] = self.code[key].announced_uses()
             found |= {key + HASH: [hash] for key, hash in self.initial[machine].items()}
+            found |= {key + DIGEST: [self.digests[key]] for key in self.initial[machine]}
             if machine in self.undoing:
                 found[f"{machine}.{UNDO}"] = []
             if self.sources[machine]:
@@ -100,8 +106,9 @@ class Versions:
         The value of a command is the `same_effect` that would declare the edit, up to its own hash.
         """
         differing = {}
-        for key, own in self.hashes.items():
-            if (found := hashes_in(announcements, key)) and own not in found:
+        for key in self.hashes:
+            found = hashes_in(announcements, key)
+            if found and not any(self.has_hash(each, key) for each in announcements):
                 differing[key] = found[0]
         for key, source in self.code.items():
             if edit := source.edit(hashes_in(announcements, key), uses_in(announcements, key)):
@@ -113,6 +120,16 @@ class Versions:
         announced = uses_in(self.known.values(), key)
         names = {name for each in announced for name in self.code[key].differences(each)}
         return sorted({"a decorator" if name == "@" else name.rstrip("=") for name in names})
+
+    def has_hash(self, announcement: Announcement, key: str) -> bool:
+        """Return whether a program has our initial value. The hash of 0.10 depends on Python."""
+        if key + DIGEST in announcement:
+            return self.digests[key] in announcement[key + DIGEST]
+        return self.hashes[key] in announcement.get(key + HASH, ())
+
+    def compare_digests(self, members: list[int]) -> bool:
+        """Return whether no member runs 0.10. One that has announced nothing reports no state."""
+        return all(any(key.endswith(DIGEST) for key in each) for each in self.of(members))
 
     def undoes_refusals(self, machine: str, peers: list[int]) -> bool:
         key = f"{machine}.{UNDO}"
