@@ -60,7 +60,7 @@ class Method:
     outdated = False  # True for an old version registered with `was`
     retired = False
     formerly: tuple[str, ...] = ()
-    same_effect = ""  # the hashes of the original and of an edited source, joined by "-"
+    same_effect = ""  # see edits.py
     is_prepared = False
 
     def __init__(self, function: Callable[..., object], version: int = 1) -> None:
@@ -74,12 +74,6 @@ class Method:
     @cached_property
     def own_hash(self) -> str:
         return sources.function_hash(self.lines)
-
-    @property
-    def source_hash(self) -> str:
-        """The hash of the source, or of the original if the edit is declared. "" if unknown."""
-        original, _, edited = self.same_effect.partition("-")
-        return original if edited == self.own_hash else self.own_hash
 
     def prepare(self) -> None:
         """Resolve the annotations and build the decoders. Raise ConfigError for a bad signature.

@@ -235,11 +235,14 @@ class MachineSet:
         edits = {}
         for key, machine, method in runnable_commands(self.methods):
             if original := differing.get(key.decode()):
+                used = ", ".join(self.versions.edited_uses(key.decode()))
+                where = f" (in {used}, which it uses)" if used else ""
                 edits[key] = (
                     f"the source of {machine}.{method.name}, version {method.version}, differs "
-                    "from that which has run on this data; the data is intact; give the command a "
-                    f"new version and keep the old code under @{method.name}.was({method.version})"
-                    ", or if the edit changes nothing that a successful call does, add "
+                    f"from that which has run on this data{where}; the data is intact; give the "
+                    "command a new version and keep the old code under "
+                    f"@{method.name}.was({method.version}), or if the edit changes nothing that a "
+                    "successful call does, add "
                     f'same_effect="{original}-{method.own_hash}" to its decorator'
                 )
             elif changed := differing.keys() & self.unsaved.get(machine, ()):

@@ -140,7 +140,8 @@ def test_node_is_not_ready_until_its_machines_have_caught_up(nodes, monkeypatch,
             await until("it is ready", nodes.handle(3)._node.is_ready)
 
     padding = BASE.edited(
-        ("        pass\n", "        1 / WIDTH\n"), ("SOURCE =", "WIDTH = 1\nSOURCE =")
+        ("        pass\n", "        1 / (f'WIDTH = {1}' in SOURCE)\n"),  # which no hash covers
+        ("SOURCE =", "WIDTH = 1\nSOURCE ="),
     )
     monkeypatch.setattr(node_module, "CATCH_UP_S", wait_s)
     run(main())
