@@ -108,9 +108,16 @@ class Agreement:
             and not self.runner.has_backlog()
         )
 
+    def has_read_log(self) -> bool:
+        machine_log = self.runner.machine_log
+        assert machine_log is not None
+        return self.caught_up and self.runner.verdicts.read >= machine_log.count
+
     def request_state(self) -> None:
         """Ask for another node's state when that is due. Raise FormatError if none can help."""
         runner = self.runner
+        if runner.missing and runner.node not in runner.versions.known and not self.has_read_log():
+            return  # a new member may yet read that the others have changed their code since
         if runner.stuck and (
             runner.is_outdated() or {*runner.peers()} <= {*runner.verdicts.requests}
         ):
