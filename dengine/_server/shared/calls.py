@@ -27,7 +27,7 @@ from dengine._server import gate
 from dengine._server.gate.backlog import Backlog
 from dengine._server.transports import has_unacked_bytes
 from dengine._shared.handshake import OPTIONAL_PIN
-from dengine.errors import Error, RequestError
+from dengine.errors import Error, NotProposedError, RequestError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
@@ -87,6 +87,7 @@ class Calls:
         self.tasks: set[asyncio.Future[object]] = set()
         self.on_resume: Callable[[], object] = lambda: None  # these two are for a stream
         self.on_close: Callable[[], object] = lambda: None
+        self.refused: dict[str, dict[str, str]] = {}  # by machine and method, the reason
         handle.connections += 1
         server.served += 1
 
@@ -220,6 +221,8 @@ class Calls:
     ) -> object:
         if self.server.runner is None:
             raise RequestError("this store has no machines")
+        if self.refused and (reason := self.refused.get(machine, {}).get(name)):
+            raise NotProposedError(reason)  # for a retry, the caller reports an unknown outcome
         result = await self.server.runner.call(
             machine,
             name,
@@ -231,6 +234,11 @@ class Calls:
             in_session=True,
         )
         return Raw(dengine._values.offsets.packed(result))
+
+    def do_refuse_methods(self, _: Call, machine: str, reasons: dict[str, str]) -> bool:
+        """Note the methods for which the caller has newer code than this node."""
+        self.refused[machine] = reasons
+        return True
 
     async def do_machine_state(self, _: Call) -> tuple[bytes, int, list[int]]:
         """Return what a process needs to try its own state machines before it restarts this one."""
