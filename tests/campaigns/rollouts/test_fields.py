@@ -97,6 +97,7 @@ def test_new_field_attribute_and_class_that_were_not_used_can_go_back(tmp_path, 
         ),
         ("    who: str\n", "    who: str\n    travels: Class = Class.SECOND\n"),
         ("self.taken = {}", "self.taken, self.best = {}, Class.FIRST"),
+        ("type(booking).__annotations__", "['who']"),  # a plain dict cannot return the enum
     )
     book_twice(tmp_path, new, is_saved=True)
     with opened(tmp_path, KINDS[kind]) as store:
@@ -112,6 +113,10 @@ def test_field_that_a_validator_renames_is_not_lost(tmp_path, messages):
 """
     book_twice(tmp_path, KINDS["model"], is_saved=False)
     new = KINDS["model"].edited(("    who: str\n", validator), ("booking.who}", "booking.name}"))
+    with pytest.raises(FormatError, match="in Booking, which it uses") as raised:
+        opened(tmp_path, new)
+    [declaration] = re.findall(r'same_effect="[^"]*"', str(raised.value))
+    new = new.edited(("command\n    def book", f"command({declaration})\n    def book"))
     assert seats_in(tmp_path, new) == {"A1": ANN, "A2": ANN}
 
 
