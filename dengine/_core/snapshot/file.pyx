@@ -26,7 +26,7 @@ from dengine._core.snapshot.leases cimport leases_encode, leases_load
 from dengine._core.store.idempotency cimport CachedResult
 from dengine._core.store.tree cimport tree_drop, tree_hold, tree_seek
 
-from dengine._system.unpatched import open
+from dengine._system import unpatched
 from dengine.errors import CorruptionError, FormatError, InvariantError, StorageError
 
 cdef enum:
@@ -51,7 +51,7 @@ cdef uint64_t SNAPSHOT_MAGIC = 0x70616E73656E6764   # "dgnesnap"
 # ---------------------------------------------------------------------------------------- names
 def has_foreign_header(path) -> bool:
     """Return whether the file is long enough for a header, but does not begin like a snapshot."""
-    with open(path, "rb") as file:
+    with unpatched.open(path, "rb") as file:
         page = file.read(PAGE)
     return len(page) == PAGE and int.from_bytes(page[:8], "little") != SNAPSHOT_MAGIC
 
