@@ -385,6 +385,7 @@ MAY_SLEEP = {
     "test_short_ttl_survives_downtime_that_is_not_counted": "outlasts a TTL",
     "test_leases_over_http": "outlasts a TTL",
     "test_response_that_arrived_while_the_loop_was_blocked_is_used": "outlasts a timeout",
+    "test_first_calls_wait_for_the_announcements_and_keep_their_order": "paces its calls",
     "run_and_kill": "varies the moment of a crash",
 }
 SLEEP = re.compile(

@@ -111,6 +111,7 @@ class Attachment(Pool):
         self.first_code = self.code
         # By machine and class: the `code` that they were compared with, and the refused methods.
         self.checked: dict[tuple[str, Any], tuple[object, Mapping[str, str]]] = {}
+        self.on_link: Callable[[Attachment, Link], None] | None = None  # for each new connection
         self.reload_error = ""
         self.found: os.stat_result | None = None  # the directory, when this handle first saw it
         with suppress(OSError):  # the kernel lets a read-only mount connect to a socket
@@ -278,8 +279,8 @@ class Attachment(Pool):
         if not self.usable:  # closed meanwhile
             self._replace_node(NodeMemory())
             raise self.closed_error()
-        if self.checked:
-            dengine._shared.machine_code.send_refusals(self, link)
+        if self.on_link is not None:
+            self.on_link(self, link)
         return link
 
     def _adopt(self, welcome: Welcome) -> None:

@@ -100,6 +100,7 @@ class SharedMachine(MachineProxy):
             attachment.connect(LOOP_WAIT_S if in_loop else timeout or CONNECT_S).shutdown()
         code = attachment.code
         refused = dengine._shared.machine_code.refusals(attachment, self._name, self._kind)
+        attachment.on_link = dengine._shared.machine_code.send_refusals
         attachment.checked[self._name, self._kind] = code, refused
         if method in refused:
             dengine._shared.machine_code.require_code(attachment, self._name, self._kind, method)
