@@ -9,7 +9,14 @@ from dengine.contrib._pyinstaller import hook_directories
 from tests.project.imports import loaded
 from tests.support.cluster import ROOT
 
-FOUND_ANYWAY = {"collections", "msgspec", "dengine", "dengine.errors", *sys.builtin_module_names}
+FOUND_ANYWAY = {
+    "dengine._system",
+    "collections",
+    "msgspec",
+    "dengine",
+    "dengine.errors",
+    *sys.builtin_module_names,
+}
 OPTIONAL = {"gevent"}
 
 
