@@ -181,9 +181,8 @@ class Generator:
         return self.draw.choice(makers)(depth - 1, in_model)
 
     def leaf(self, in_model: bool) -> Typed:
-        if self.chance(0.12):  # a result may be plain data where no type is declared
-            matches = (lambda *_: True) if self.way == "result" else equal
-            return Typed("Any", self.draw.choice(UNDECLARED), matches)
+        if self.chance(0.12):
+            return Typed("Any", self.draw.choice(UNDECLARED), equal)
         if in_model and self.chance(0.12):
             return self.validated()
         if in_model and self.chance(0.04):
@@ -196,12 +195,7 @@ class Generator:
                 self.draw.choice(["json", "always"]),
             )
             hint = f"Annotated[{hint}, PlainSerializer({function}, when_used={when!r})]"
-        return Typed(hint, self.draw.choice(values), self.equal)
-
-    def equal(self, written: Any, read: Any) -> bool:
-        if self.way == "result" and isinstance(written, datetime) and written.tzinfo:
-            return written.timestamp() == read.timestamp()  # it may be in UTC
-        return equal(written, read)
+        return Typed(hint, self.draw.choice(values), equal)
 
     def validated(self) -> Typed:
         hint, value = self.draw.choice(
