@@ -62,8 +62,13 @@ def test_no_exception_in_a_command_stops_the_node(db, account):
 
 
 def test_exception_in_a_query_is_a_request_error(db, account):
-    with pytest.raises(errors.RequestError, match=f"{account}|failed with KeyError"):
+    with pytest.raises(errors.RequestError) as raised:
         db.machine("bank", Bank).last(account)
+    if isinstance(raised.value, KeyError):  # the query's own exception, raised in this process
+        assert account in str(raised.value)
+    else:
+        assert "failed with KeyError" in str(raised.value)
+        assert account not in str(raised.value)
     with pytest.raises(errors.RequestError, match="failed with StopIteration"):
         db.machine("bank", Bank).find(account)
 
