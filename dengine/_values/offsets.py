@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from dengine._model.interrupts import ignoring
+from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._system.unpatched import DATE_TYPES, datetime
 from dengine._values.records import encode_model, is_model, is_untyped, types_in, within
 
@@ -33,6 +33,7 @@ def has_lost_offsets(written: object, data: bytes, read: object) -> bool:
     if 0xFF in data and find_timestamp(data):  # one byte is found much faster
         with ignoring(TypeError):
             return as_plain(written) != as_plain(read)
+        return offsets_in(written) != offsets_in(read)  # a record is the key of a dict
     return False
 
 
@@ -45,13 +46,18 @@ def may_have_offsets(value: object, data: bytes) -> bool:
     try:
         return find_offset(to_json(value)) is not None
     except (TypeError, ValueError):  # JSON lacks its keys
-        return any(map(has_offset, within(value)))
+        return bool(offsets_in(value))
 
 
-def has_offset(part: object) -> bool:
-    if isinstance(part, dict):  # `within` leaves out its keys
-        return any(map(has_offset, within([*part])))
-    return isinstance(part, datetime) and bool(part.utcoffset())
+def offsets_in(value: object) -> list[object]:
+    """Return the sorted offsets of the datetimes that are not in UTC."""
+    found: list[Any] = []
+    for part in within(value):
+        if isinstance(part, dict):  # `within` leaves out its keys
+            found += offsets_in([*part])
+        elif isinstance(part, datetime) and part.utcoffset():
+            found.append(part.utcoffset())
+    return sorted(found)
 
 
 def packed(value: object) -> bytes:
@@ -70,9 +76,15 @@ def with_offsets(value: object) -> Any:
             return tuple(map(convert, part))
         return part.isoformat() if isinstance(part, datetime) and part.utcoffset() else part
 
-    return convert(
-        as_plain(value, DATE_TYPES["datetime"], *filter(is_model, {*map(type, within(value))}))
-    )
+    models = filter(is_model, {*map(type, within(value))})
+    try:
+        return convert(as_plain(value, DATE_TYPES["datetime"], *models))
+    except TypeError as error:  # plain data has no dict as a key
+        pass_interrupt(error)
+        raise ValueError(
+            "a datetime would lose its offset, since a record is the key of a dict; use a tuple as "
+            "the key, or convert the datetime to UTC"
+        ) from None
 
 
 def for_sending(arguments: Any) -> Any:

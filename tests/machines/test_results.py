@@ -90,6 +90,16 @@ def test_changed_result(kind, value):
         run_query(None, returning(kind, value), ())
 
 
+def test_a_record_as_a_key_of_an_argument_does_not_lose_its_offset():
+    def book(_, slots: dict[Slot, int]): ...
+
+    (method := Method(book)).prepare()
+    slots = {Slot(START.astimezone(UTC)): 1}
+    assert repr(method.decode(method.encode([slots], {}))) == repr((slots,))
+    with pytest.raises(errors.RequestError, match="would lose its offset"):
+        method.encode([{Slot(START): 1}], {})
+
+
 def cached(kind, value):
     """Return a result's replicated entry, and what a retry gets from a node that has loaded it."""
     first, second = (Runner({"bank": Bank()}) for _ in range(2))
