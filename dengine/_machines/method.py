@@ -8,6 +8,7 @@ from collections import namedtuple
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
+from datetime import UTC
 from functools import cached_property, partial
 from typing import Any, TypeVar, get_type_hints
 
@@ -17,9 +18,10 @@ from dengine._machines import serialization, shapes, sources
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._model.types import Decode
 from dengine._system.reasons import reason
+from dengine._system.unpatched import DATE_TYPES, datetime
 from dengine._values import losses, models, offsets
 from dengine._values.decoders import decodable, decode_model, decoder_of, with_defaults
-from dengine._values.differences import Part, are_equal, are_same
+from dengine._values.differences import Part, are_equal, are_same, is_reliable
 from dengine._values.records import (
     SCALARS,
     by_field,
@@ -138,6 +140,13 @@ class Method:
             types = types_in(declared)
             self.reinitializes = any(map(has_initializer, types))  # decoding may alter a result
             self.has_records = any(field_names(t) for t in types if isinstance(t, type))
+            self.returns_time = declared is DATE_TYPES["datetime"]
+            self.result_kind = kind
+
+    @cached_property
+    def trusts_eq(self) -> bool:
+        """Whether `==` compares all of a result. Ask after decoding, which resolves references."""
+        return not self.has_records or is_reliable(self.result_kind)
 
     def prepare_arguments(self, declared: tuple[object, ...]) -> None:
         kinds = tuple(map(decodable, declared))
@@ -280,6 +289,8 @@ class Method:
         """
         if self.decode_result is None:
             return value if type(value) in SCALARS else plain(value, checked)
+        if self.returns_time and type(value) is datetime and value.tzinfo is UTC:
+            return value  # it cannot be changed, and has no offset to lose
         source = value
         data = ENCODER.encode(value)
         if 0xFF in data and checked and offsets.may_have_offsets(value, data):
@@ -290,7 +301,7 @@ class Method:
                 undo_initializers(copy, builtins(source))
         except msgspec.ValidationError:
             return plain(value, checked)
-        if checked and (self.has_records or not are_equal(value, copy)):
+        if checked and not (self.trusts_eq and are_equal(value, copy)):
             try:
                 self.check_result(value, copy)
             except ValueError as error:

@@ -56,6 +56,7 @@ def returning(kind, value):
     ("kind", "value"),
     [
         (datetime, START),
+        (datetime, START.astimezone(UTC)),
         (datetime | None, START.astimezone(UTC)),
         (set[datetime], {START}),
         (dict[datetime, int], {START: 1}),
