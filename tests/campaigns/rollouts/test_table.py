@@ -63,7 +63,8 @@ def test_cell(tmp_path, change, deployment, snapshot):
     ("change", "deployment", "snapshot"),
     [
         ("add unused machine", "canary", True),
-        ("add a version", "one back", False),
+        # Under load, going back may be refused too, since the new version is still being called.
+        ("add a version", "rolling", False),
         ("add dataclass field", "all back", False),
         ("add model field, state only", "rolling", True),
         ("add struct field", "one back", True),
