@@ -52,10 +52,12 @@ if TYPE_CHECKING:
     from dengine._api.mirrors import AsyncMirror, Mirror
     from dengine._api.transact._async import AsyncTransaction
     from dengine._api.transact._sync import Transaction
-    from dengine._api.typed._async import AsyncTyped, AsyncTypedTransaction, AsyncTypedWatch
-    from dengine._api.typed._base import TypedEntry, TypedEvent
+    from dengine._api.typed._async import AsyncTyped, AsyncTypedBatch, AsyncTypedWatch
+    from dengine._api.typed._base import TypedEntry, TypedEvent, TypedPage
     from dengine._api.typed._mirrors import AsyncTypedMirror, TypedMirror
-    from dengine._api.typed._sync import Typed, TypedTransaction, TypedWatch
+    from dengine._api.typed._sync import Typed, TypedBatch, TypedWatch
+    from dengine._api.typed.transactions._async import AsyncTypedTransaction
+    from dengine._api.typed.transactions._sync import TypedTransaction
     from dengine._connect import connect, connect_async
     from dengine._machines.base import Machine, command, query
     from dengine._model.outcomes import Outcome
@@ -99,10 +101,12 @@ else:
         "engine": ("Engine", "Leadership"),
         "errors": ("Refused",),
         "store": ("Store", "open"),
-        "_api.typed._async": ("AsyncTyped", "AsyncTypedTransaction", "AsyncTypedWatch"),
-        "_api.typed._base": ("TypedEntry", "TypedEvent"),
+        "_api.typed._async": ("AsyncTyped", "AsyncTypedBatch", "AsyncTypedWatch"),
+        "_api.typed._base": ("TypedEntry", "TypedEvent", "TypedPage"),
         "_api.typed._mirrors": ("AsyncTypedMirror", "TypedMirror"),
-        "_api.typed._sync": ("Typed", "TypedTransaction", "TypedWatch"),
+        "_api.typed._sync": ("Typed", "TypedBatch", "TypedWatch"),
+        "_api.typed.transactions._async": ("AsyncTypedTransaction",),
+        "_api.typed.transactions._sync": ("TypedTransaction",),
     }
     _MODULE_OF = {name: module for module, names in _EXPORTS.items() for name in names}
 
@@ -132,6 +136,7 @@ __all__ = [
     "AsyncRangeIterator",
     "AsyncTransaction",
     "AsyncTyped",
+    "AsyncTypedBatch",
     "AsyncTypedMirror",
     "AsyncTypedTransaction",
     "AsyncTypedWatch",
@@ -160,9 +165,11 @@ __all__ = [
     "Store",
     "Transaction",
     "Typed",
+    "TypedBatch",
     "TypedEntry",
     "TypedEvent",
     "TypedMirror",
+    "TypedPage",
     "TypedTransaction",
     "TypedWatch",
     "Watch",

@@ -325,6 +325,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         end: Bytes | None = None,
         limit: int | None = None,
         reverse: bool = False,
+        skip_locks: bool = False,
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> AsyncRangeIterator[tuple[bytes, bytes]]:
@@ -338,10 +339,11 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
             end: Only keys below this one.
             limit: At most this many keys. By default there is no limit.
             reverse: Begin with the last key.
+            skip_locks: Leave out the keys of locks, which then do not count for the limit.
             consistency: As in `get`.
             timeout: How many seconds each wait for the node may take.
         """
-        of = check_range(prefix, start, end, limit, reverse)
+        of = check_range(prefix, start, end, limit, reverse, skip_locks)
         return self._iterate("items", of, consistency, timeout)
 
     def keys(
@@ -352,11 +354,12 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         end: Bytes | None = None,
         limit: int | None = None,
         reverse: bool = False,
+        skip_locks: bool = False,
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> AsyncRangeIterator[bytes]:
         """Return an iterator over the keys of a range, in order. See `items` for the options."""
-        of = check_range(prefix, start, end, limit, reverse)
+        of = check_range(prefix, start, end, limit, reverse, skip_locks)
         return self._iterate("keys", of, consistency, timeout)
 
     def values(
@@ -367,11 +370,12 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         end: Bytes | None = None,
         limit: int | None = None,
         reverse: bool = False,
+        skip_locks: bool = False,
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> AsyncRangeIterator[bytes]:
         """Return an iterator over the values of a range, in key order. See `items` for options."""
-        of = check_range(prefix, start, end, limit, reverse)
+        of = check_range(prefix, start, end, limit, reverse, skip_locks)
         return self._iterate("values", of, consistency, timeout)
 
     def count(
@@ -382,11 +386,13 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         end: Bytes | None = None,
         limit: int | None = None,
         reverse: bool = False,
+        skip_locks: bool = False,
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> Awaitable[int]:
         """Return the number of keys in a range. See `items` for the options."""
-        return self._count(check_range(prefix, start, end, limit, reverse), consistency, timeout)
+        of = check_range(prefix, start, end, limit, reverse, skip_locks)
+        return self._count(of, consistency, timeout)
 
     def scan(
         self,
@@ -396,6 +402,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         end: Bytes | None = None,
         limit: int | None = None,
         reverse: bool = False,
+        skip_locks: bool = False,
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> Awaitable[Page]:
@@ -405,7 +412,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
             limit: The most items in the page: 1,000 by default, and 10,000 at most. A page ends
                 early once it reaches 1 MiB.
         """
-        of = check_range(prefix, start, end, limit, reverse, MAX_PAGE_ITEMS)
+        of = check_range(prefix, start, end, limit, reverse, skip_locks, MAX_PAGE_ITEMS)
         return self._scan(of, consistency, timeout)
 
     async def delete_range(
@@ -626,7 +633,7 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
             timeout: As in `get`.
         """
         reader, _ = await self._reader(timeout)
-        waiters = await reader.range((dengine._api.locks.Name(name).waiters, b"", b""), None)
+        waiters = await reader.range(dengine._api.locks.Name(name).range)
         return next(iter(dengine._api.locks.queue_of(waiters)), None)
 
     async def lead(

@@ -321,6 +321,7 @@ class Database(Sealed, DictOperations):
         end: Bytes | None = None,
         limit: int | None = None,
         reverse: bool = False,
+        skip_locks: bool = False,
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> RangeIterator[tuple[bytes, bytes]]:
@@ -334,10 +335,11 @@ class Database(Sealed, DictOperations):
             end: Only keys below this one.
             limit: At most this many keys. By default there is no limit.
             reverse: Begin with the last key.
+            skip_locks: Leave out the keys of locks, which then do not count for the limit.
             consistency: As in `get`.
             timeout: How many seconds each wait for the node may take.
         """
-        of = check_range(prefix, start, end, limit, reverse)
+        of = check_range(prefix, start, end, limit, reverse, skip_locks)
         return self._iterate("items", of, consistency, timeout)
 
     def keys(
@@ -348,11 +350,12 @@ class Database(Sealed, DictOperations):
         end: Bytes | None = None,
         limit: int | None = None,
         reverse: bool = False,
+        skip_locks: bool = False,
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> RangeIterator[bytes]:
         """Return an iterator over the keys of a range, in order. See `items` for the options."""
-        of = check_range(prefix, start, end, limit, reverse)
+        of = check_range(prefix, start, end, limit, reverse, skip_locks)
         return self._iterate("keys", of, consistency, timeout)
 
     def values(
@@ -363,11 +366,12 @@ class Database(Sealed, DictOperations):
         end: Bytes | None = None,
         limit: int | None = None,
         reverse: bool = False,
+        skip_locks: bool = False,
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> RangeIterator[bytes]:
         """Return an iterator over the values of a range, in key order. See `items` for options."""
-        of = check_range(prefix, start, end, limit, reverse)
+        of = check_range(prefix, start, end, limit, reverse, skip_locks)
         return self._iterate("values", of, consistency, timeout)
 
     def count(
@@ -378,11 +382,13 @@ class Database(Sealed, DictOperations):
         end: Bytes | None = None,
         limit: int | None = None,
         reverse: bool = False,
+        skip_locks: bool = False,
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> int:
         """Return the number of keys in a range. See `items` for the options."""
-        return self._count(check_range(prefix, start, end, limit, reverse), consistency, timeout)
+        of = check_range(prefix, start, end, limit, reverse, skip_locks)
+        return self._count(of, consistency, timeout)
 
     def scan(
         self,
@@ -392,6 +398,7 @@ class Database(Sealed, DictOperations):
         end: Bytes | None = None,
         limit: int | None = None,
         reverse: bool = False,
+        skip_locks: bool = False,
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> Page:
@@ -401,7 +408,7 @@ class Database(Sealed, DictOperations):
             limit: The most items in the page: 1,000 by default, and 10,000 at most. A page ends
                 early once it reaches 1 MiB.
         """
-        of = check_range(prefix, start, end, limit, reverse, MAX_PAGE_ITEMS)
+        of = check_range(prefix, start, end, limit, reverse, skip_locks, MAX_PAGE_ITEMS)
         return self._scan(of, consistency, timeout)
 
     def delete_range(
@@ -622,7 +629,7 @@ class Database(Sealed, DictOperations):
             timeout: As in `get`.
         """
         reader, _ = self._reader(timeout)
-        waiters = reader.range((dengine._api.locks.Name(name).waiters, b"", b""), None)
+        waiters = reader.range(dengine._api.locks.Name(name).range)
         return next(iter(dengine._api.locks.queue_of(waiters)), None)
 
     def lead(

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from itertools import chain, filterfalse
 from typing import TYPE_CHECKING, Any
 
@@ -27,6 +29,9 @@ class DictOperations(LeaseBackend):
 
     # It has at most one, since `setdefault` is atomic.
     _renewers: dict[None, dengine._api.leases.threads.Renewer]
+    # While a view's `update` reads an iterable: the function that writes the pairs that it has
+    # collected, and its process and thread. Each call of the store runs `_write_deferred` first.
+    _deferred: dict[Callable[[], None], tuple[int, int]]
 
     if TYPE_CHECKING:  # supplied by Database
 
@@ -51,6 +56,20 @@ class DictOperations(LeaseBackend):
         if self._renewers:
             self._renewer.join()
 
+    @contextmanager
+    def _deferring(self, write: Callable[[], None]) -> Iterator[bool]:
+        """Within this block, call `write` before this thread uses the store in any way."""
+        self._deferred[write] = os.getpid(), threading.get_ident()
+        try:
+            yield True
+        finally:
+            del self._deferred[write]
+
+    def _write_deferred(self) -> None:
+        for write, owner in self._deferred.copy().items():
+            if owner == (os.getpid(), threading.get_ident()):
+                write()
+
     def __getitem__(self, key: Bytes) -> bytes:
         value = self.get(key)
         if value is None:
@@ -68,7 +87,7 @@ class DictOperations(LeaseBackend):
         return self.get(key) is not None
 
     def __iter__(self) -> Iterator[bytes]:
-        return iter(self._iterate("keys", (b"", b"", b"", None, False), None, None))
+        return iter(self._iterate("keys", (b"", b"", b"", None, False, False), None, None))
 
     __reversed__: Any = None  # otherwise Python would use indexes as keys
 
@@ -112,7 +131,7 @@ class DictOperations(LeaseBackend):
         """Yield all keys, in lists that are each read at the latest revision."""
         start = b""
         while keys := [
-            *self._iterate("keys", (b"", start, b"", size, False), "linearizable", None)
+            *self._iterate("keys", (b"", start, b"", size, False, False), "linearizable", None)
         ]:
             yield keys
             if not (start := dengine._api.transact.after(keys[-1])):

@@ -41,6 +41,10 @@ class SingleUse(RangeIterator[T]):
     def _has_ended(self) -> bool:
         """Return whether no row is left."""
 
+    @abstractmethod
+    def _all_rows(self) -> Iterable[T]:
+        """Return the rows of the whole range, also those that iteration has already passed."""
+
     def __iter__(self) -> Iterator[T]:
         if self._is_closed or (self._may_have_ended and self._has_ended() and self):
             raise RuntimeError(USED_UP)
@@ -91,5 +95,8 @@ class Listed(NoSet[T], Generic[Row, T]):
     def __bool__(self) -> bool:
         return bool(self._rows)
 
+    def _all_rows(self) -> Iterable[T]:
+        return self._converted(iter(self._rows))
+
     def __contains__(self, item: object) -> bool:
-        return any(row == item for row in self._converted(iter(self._rows)))
+        return any(row == item for row in self._all_rows())

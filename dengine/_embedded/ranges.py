@@ -26,10 +26,12 @@ class Range(NamedTuple):
     end: bytes = b""
     limit: int | None = None
     reverse: bool = False
+    skip_locks: bool = False
 
     def scan(self, pin: Scannable[S], part: int = Part.PAIRS) -> S:
+        prefix, start, end, limit, reverse, skip_locks = self
         return pin.scan(
-            self.prefix, self.start, self.end, limit=self.limit, reverse=self.reverse, part=part
+            prefix, start, end, limit=limit, reverse=reverse, skip_locks=skip_locks, part=part
         )
 
     @overload
@@ -37,12 +39,13 @@ class Range(NamedTuple):
     @overload
     def count(self, pin: AsyncReadablePin) -> int | Awaitable[int]: ...
     def count(self, pin: AsyncReadablePin) -> int | Awaitable[int]:
-        if self.prefix or self.start or self.end:
+        if self.prefix or self.start or self.end or self.skip_locks:
             return self.scan(pin).count()
         return len(pin) if self.limit is None else min(len(pin), self.limit)
 
     def page(self, pin: Pin) -> Page:
         # Without the limit, because a limited scan cannot report the next key.
-        scan = pin.scan(self.prefix, self.start, self.end, reverse=self.reverse)
-        items = scan.take(PAGE_ITEMS if self.limit is None else self.limit, PAGE_BYTES)
+        prefix, start, end, limit, reverse, skip_locks = self
+        scan = pin.scan(prefix, start, end, reverse=reverse, skip_locks=skip_locks)
+        items = scan.take(PAGE_ITEMS if limit is None else limit, PAGE_BYTES)
         return Page(items, pin.revision, scan.bound())

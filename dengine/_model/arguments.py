@@ -21,7 +21,8 @@ MAX_TTL_S = 1e9
 MAX_KEYS = 10_000  # in `get_many`, as in a transaction
 NO_DEFAULT: Any = object()  # stands in for a value of any type
 Duration = float | timedelta  # a number is in seconds
-RangeArguments = tuple[bytes, bytes, bytes, int | None, bool]  # prefix, start, end, limit, reverse
+# prefix, start, end, limit, reverse, skip_locks
+RangeArguments = tuple[bytes, bytes, bytes, int | None, bool, bool]
 T = TypeVar("T")
 
 
@@ -149,6 +150,7 @@ def check_range(
     end: Bytes | None,
     limit: int | None,
     reverse: bool,
+    skip_locks: bool = False,
     max_limit: int = sys.maxsize,
 ) -> RangeArguments:
     """Return the normalized arguments of a range read, or raise TypeError or ArgumentError."""
@@ -160,6 +162,7 @@ def check_range(
         b"" if end is None else as_bytes(end),
         None if limit is None else index(limit),
         bool(reverse),
+        bool(skip_locks),
     )
 
 
@@ -167,6 +170,27 @@ def check_delete_limit(limit: int | None) -> None:
     """Raise RequestError unless the limit of a range deletion is None or a count."""
     if limit is not None and (not isinstance(limit, int) or limit < 0):
         raise RequestError(f"limit must be a non-negative integer, not {shortened(limit)}")
+
+
+def check_bounds_to_delete(
+    prefix: Bytes | None, start: Bytes | None, end: Bytes | None
+) -> tuple[bytes, bytes, bytes]:
+    """Return the bounds of a range deletion. Raise RequestError if it would lack one by mistake."""
+    head, low, high = (b"" if each is None else as_bytes(each) for each in (prefix, start, end))
+    if not (head or low or high):
+        raise RequestError(
+            "a range without bounds would delete all keys; pass a prefix, start or end"
+        )
+    if end is not None and not high:
+        raise RequestError("end is empty; omit it to delete the keys without an upper bound")
+    return head, low, high
+
+
+def check_increment(n: int) -> int:
+    """Return the argument of `add` as an int, or raise RequestError."""
+    if isinstance(n, bool) or not hasattr(n, "__index__") or not -(2**63) <= index(n) < 2**63:
+        raise RequestError(f"n must be an integer from {-(2**63)} to {2**63 - 1}")
+    return index(n)
 
 
 def is_empty_range(prefix: bytes, start: bytes, end: bytes) -> bool:

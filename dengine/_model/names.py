@@ -22,6 +22,11 @@ CERTIFICATE = "DENGINE_CERTIFICATE"
 KEY = "DENGINE_KEY"
 
 
+def is_lock(key: bytes) -> bool:
+    """Return whether a key is named like that of a lock's holder or waiter. See store/scan.pyx."""
+    return key[-22:-16] == WAITERS and not key[-16:].strip(b"0123456789abcdef")
+
+
 def masked(key: str) -> str:
     """Return a key without its last part, which may be a secret such as the ID of a session.
 

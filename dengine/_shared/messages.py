@@ -6,6 +6,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from msgspec import Struct
 
+from dengine._model.names import is_lock
 from dengine._model.types import Page
 
 T = TypeVar("T")
@@ -50,7 +51,7 @@ class FirstPage(Struct, Generic[T], array_like=True):
     page: RowPage[T]
 
 
-def page_of(message: list[Any]) -> Page:
+def page_of(message: list[Any], skip_locks: bool) -> Page:
     """Convert the response to "scan", whose pairs arrive as lists."""
     rows, revision, bound = message
-    return Page([*map(tuple, rows)], revision, bound)
+    return Page([(k, v) for k, v in rows if not (skip_locks and is_lock(k))], revision, bound)

@@ -4,13 +4,14 @@ The classes stand in for the core's Pin and Scan. Those of an Engine return awai
 a scan's rows depends on its `part`.
 
 A page from the node says where the pin is in its memory, and later pages are read from there.
+
+The node's pages include the keys of locks, since it may be of release 0.10. They are left out here.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, MutableSequence
-from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from msgspec import msgpack
@@ -20,6 +21,7 @@ from dengine._core.shared.pool import Buffered, PinId
 from dengine._core.store.scan import Part
 from dengine._embedded.ranges import Range
 from dengine._model.arguments import RangeArguments, as_bytes
+from dengine._model.names import is_lock
 from dengine._model.types import PAGE_ITEMS
 from dengine._shared.handshake import MAPPED_PIN
 from dengine._shared.messages import FirstPage, PinnedTree, RowPage
@@ -73,20 +75,44 @@ class BaseRemotePin(Generic[S]):
         self.revision, self._count = state
         return self
 
-    def _on_first_page(self, part: int, data: bytes) -> Self:
-        first = DECODE_FIRST[part](data)
-        self.revision = first.revision
-        self._count = first.count
-        self.page = first.page
-        self._tree = first.page.tree
-        if first.page.is_last:
-            self._unpin.cancel()
-        return self
+    def _ask_for_first_page(self, of: RangeArguments, part: int, consistency: str | None) -> Any:
+        def on_response(data: bytes) -> object:
+            first = DECODE_FIRST[sent_part](data)
+            self.revision = first.revision
+            self._count = first.count
+            self._tree = first.page.tree
+            if first.page.is_last:
+                self._unpin.cancel()
+            self.page = as_wanted(first.page, of, part)
+            return self
 
-    def _on_page(self, part: int, data: bytes) -> RowPage[Any]:
-        page = DECODE[part](data)
-        self._tree = page.tree or self._tree
-        return page
+        sent, sent_part, limit = for_node(of, part, FIRST_PAGE_ITEMS)
+        arguments = self.id, sent, sent_part, limit, PAGE_BYTES
+        return self._calls._read_page(  # type: ignore[attr-defined]
+            "first_page", arguments, on_response, consistency, self._timeout
+        )
+
+    def _ask_for_page(self, of: Range, part: int, limit: int, max_bytes: int) -> Any:
+        def on_response(data: bytes) -> RowPage[Any]:
+            page = DECODE[sent_part](data)
+            self._tree = page.tree or self._tree
+            return as_wanted(page, of, part)
+
+        sent, sent_part, limit = for_node(of, part, limit)
+        arguments = self.id, self.revision, sent, sent_part, limit, max_bytes
+        return self._calls._read_page(  # type: ignore[attr-defined]
+            "page", arguments, on_response, None, self._timeout
+        )
+
+    def _ask_for_count(self, of: Range) -> Any:
+        return self._calls._call(  # type: ignore[attr-defined]
+            "count_without_locks" if of.skip_locks else "count",
+            self.id,
+            self.revision,
+            of[:5],
+            convert=lambda count: count if of.limit is None else min(count, of.limit),
+            timeout=self._timeout,
+        )
 
     def _copy_page(self, of: Range, part: int, limit: int, max_bytes: int) -> RowPage[Any] | None:
         """Read a page from the node's memory, or return None if the node has to be asked."""
@@ -103,9 +129,11 @@ class BaseRemotePin(Generic[S]):
         *,
         limit: int | None = None,
         reverse: bool = False,
+        skip_locks: bool = False,
         part: int = Part.PAIRS,
     ) -> S:
-        return self._scan_class(self, Range(prefix, start, end or b"", limit, reverse), int(part))
+        of = Range(prefix, start, end or b"", limit, reverse, skip_locks)
+        return self._scan_class(self, of, int(part))
 
 
 P = TypeVar("P", bound=BaseRemotePin[Any])
@@ -137,7 +165,7 @@ class BaseRemoteScan(Generic[P]):
         bound = page.bound or b""
         start, end = (read.start, bound) if read.reverse else (bound, read.end)
         limit = read.limit and read.limit - len(page.rows)
-        rest = Range(read.prefix, start, end, limit, read.reverse)
+        rest = Range(read.prefix, start, end, limit, read.reverse, read.skip_locks)
         # Another thread may have been faster. Without a call, nothing can interrupt this block.
         if self.range is read and self._pin is not None:
             self.range = rest
@@ -153,17 +181,13 @@ class RemoteScan(BaseRemoteScan["RemotePin"], Iterator[Any]):
     def take(self, limit: int, max_bytes: int) -> list[Any]:
         rows = [*self.buffer]  # the page that came with the pin
         self.buffer.clear()
-        if not rows:
+        while not rows and self._pin is not None:  # a page may have had only locks
             self._read(limit, max_bytes, rows)
         return rows
 
     def count(self) -> int:
         assert self._pin is not None
         return self._pin.count(self.range)
-
-    def count_without_locks(self) -> int:
-        assert self._pin is not None
-        return self._pin.count(self.range, "count_without_locks")
 
     def __iter__(self) -> Iterator[Any]:
         return Buffered(self.buffer, self._refill)
@@ -189,7 +213,7 @@ class AsyncRemoteScan(BaseRemoteScan["AsyncRemotePin"]):
     async def take(self, limit: int, max_bytes: int) -> list[Any]:
         rows = [*self.buffer]  # the page that came with the pin
         self.buffer.clear()
-        if not rows and self._pin is not None:
+        while not rows and self._pin is not None:  # a page may have had only locks
             rest = self.range
             page = await self._pin.read_page(rest, self._part, limit, max_bytes)
             self._advance(rest, page, rows)
@@ -198,10 +222,6 @@ class AsyncRemoteScan(BaseRemoteScan["AsyncRemotePin"]):
     def count(self) -> Awaitable[int]:
         assert self._pin is not None
         return self._pin.count(self.range)
-
-    def count_without_locks(self) -> Awaitable[int]:
-        assert self._pin is not None
-        return self._pin.count(self.range, "count_without_locks")
 
 
 class RemotePin(BaseRemotePin[RemoteScan]):
@@ -218,9 +238,8 @@ class RemotePin(BaseRemotePin[RemoteScan]):
 
     def take_with_page(self, of: RangeArguments, part: int, consistency: str | None) -> Self:
         """The same, with the first page of a range. If that is the last too, nothing is pinned."""
-        arguments = self.id, of, part, FIRST_PAGE_ITEMS, PAGE_BYTES
-        decode = partial(self._on_first_page, part)
-        return self._calls._read_page("first_page", arguments, decode, consistency, self._timeout)
+        pinned: Self = self._ask_for_first_page(of, part, consistency)
+        return pinned
 
     def entry(self, key: bytes) -> Read | None:
         found: Read | None = self._calls._call(
@@ -228,17 +247,13 @@ class RemotePin(BaseRemotePin[RemoteScan]):
         )
         return found
 
-    def count(self, of: Range, call: str = "count") -> int:
-        return self._calls._call(
-            call, self.id, self.revision, of, convert=int, timeout=self._timeout
-        )
+    def count(self, of: Range) -> int:
+        count: int = self._ask_for_count(of)
+        return count
 
     def read_page(self, of: Range, part: int, limit: int, max_bytes: int) -> RowPage[Any]:
-        if page := self._copy_page(of, part, limit, max_bytes):
-            return page
-        arguments = self.id, self.revision, of, part, limit, max_bytes
-        decode = partial(self._on_page, part)
-        return self._calls._read_page("page", arguments, decode, None, self._timeout)
+        page = self._copy_page(of, part, limit, max_bytes)
+        return page or self._ask_for_page(of, part, limit, max_bytes)
 
 
 class AsyncRemotePin(BaseRemotePin[AsyncRemoteScan]):
@@ -257,24 +272,19 @@ class AsyncRemotePin(BaseRemotePin[AsyncRemoteScan]):
         self, of: RangeArguments, part: int, consistency: str | None
     ) -> Awaitable[Self]:
         """The same, with the first page of a range. If that is the last too, nothing is pinned."""
-        arguments = self.id, of, part, FIRST_PAGE_ITEMS, PAGE_BYTES
-        decode = partial(self._on_first_page, part)
-        return self._calls._read_page("first_page", arguments, decode, consistency, self._timeout)
+        pinned: Awaitable[Self] = self._ask_for_first_page(of, part, consistency)
+        return pinned
 
     def entry(self, key: bytes) -> Awaitable[Read | None]:
         return self._calls._call("pinned_entry", self.id, self.revision, key, timeout=self._timeout)
 
-    def count(self, of: Range, call: str = "count") -> Awaitable[int]:
-        return self._calls._call(
-            call, self.id, self.revision, of, convert=int, timeout=self._timeout
-        )
+    def count(self, of: Range) -> Awaitable[int]:
+        count: Awaitable[int] = self._ask_for_count(of)
+        return count
 
     async def read_page(self, of: Range, part: int, limit: int, max_bytes: int) -> RowPage[Any]:
-        if page := self._copy_page(of, part, limit, max_bytes):
-            return page
-        arguments = self.id, self.revision, of, part, limit, max_bytes
-        decode = partial(self._on_page, part)
-        return await self._calls._read_page("page", arguments, decode, None, self._timeout)
+        page = self._copy_page(of, part, limit, max_bytes)
+        return page or await self._ask_for_page(of, part, limit, max_bytes)
 
 
 class WholeRange:
@@ -295,3 +305,23 @@ class WholeRange:
         """Return the key's value, or the key itself if the range has only keys."""
         pairs = [row if isinstance(row, tuple) else (row, row) for row in self._rows]
         return dict(pairs).get(as_bytes(key))
+
+
+def for_node(of: RangeArguments, part: int, limit: int) -> tuple[tuple[object, ...], int, int]:
+    """Return the range, the part and the size of the page to ask the node for."""
+    prefix, start, end, total, reverse, skip_locks = of
+    if not skip_locks or total == 0:
+        return of[:5], part, limit
+    part = int(Part.PAIRS) if part == Part.VALUES else part
+    return (prefix, start, end, None, reverse), part, min(limit, total or limit)
+
+
+def as_wanted(page: RowPage[Any], of: RangeArguments, part: int) -> RowPage[Any]:
+    """Return the page for `of`, given the node's response to `for_node`."""
+    _, _, _, limit, _, skip_locks = of
+    if skip_locks:
+        has_keys_only = part == Part.KEYS
+        rows = [row for row in page.rows if not is_lock(row if has_keys_only else row[0])]
+        page.rows = [value for _, value in rows] if part == Part.VALUES else rows
+        page.is_last |= len(rows) == limit
+    return page

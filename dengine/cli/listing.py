@@ -95,7 +95,7 @@ def entries_of(db: Client | Store, selected: Bounds) -> Rows:
     """Return the key, value and revision of each item."""
     if isinstance(db, dengine.client.Client):
         return db._stream(entries(selected), None)
-    prefix, start, end, limit, reverse, _ = selected
+    prefix, start, end, limit, reverse, _, _ = selected
     part = dengine._core.store.scan.Part.ROWS
     rows = db._pin().scan(prefix, start, end or None, limit=limit, reverse=reverse, part=part)
     return (row[:3] for row in rows)

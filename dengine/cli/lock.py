@@ -8,7 +8,7 @@ from collections import defaultdict
 import click
 
 from dengine._api.locks import LEASE_ID, queue_of
-from dengine._api.transact import KeyValue
+from dengine._api.transact import Read
 from dengine._model.json_fields import json_field
 from dengine._model.names import WAITERS
 from dengine.cli.arguments import Group, bytes_of
@@ -36,11 +36,12 @@ def list_locks(prefix: str, endpoint: str, timeout: float, *, as_json: bool) -> 
     Prints one tab-separated line for each, in the order of its queue: the lock's name, `holds` or
     `waits`, the fencing token and the label. It reads all keys with the prefix.
     """
-    queues: dict[bytes, list[KeyValue]] = defaultdict(list)
+    queues: dict[bytes, list[Read]] = defaultdict(list)
     with open_client(endpoint, timeout) as client:
         selected = bounds(bytes_of(prefix), b"", b"", None, False, "linearizable")
         for entry in client._stream(entries(selected), None):
-            name, _, lease = entry.key.rpartition(WAITERS)
+            key, _, _ = entry
+            name, _, lease = key.rpartition(WAITERS)
             if name and LEASE_ID.fullmatch(lease):
                 queues[name].append(entry)
     for name, keys in queues.items():

@@ -199,6 +199,7 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
         self, if_revisions: Mapping[Bytes, int] | None, fence: Fence | None, timeout: float | None
     ) -> AsyncBatch:
         return AsyncClientBatch(
+            self,
             lambda request: self._request(request, timeout),
             lambda: self._limits(timeout),
             if_revisions,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import weakref
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
 from dengine import _later as later
@@ -94,10 +94,27 @@ class BaseClient:
         return self._timeout if timeout is None else check_timeout(timeout)
 
     def _steps(self, request: Request[T], timeout: float, results: list[T]) -> Steps[None]:
+        if request.fallback is not None:
+            return self._with_fallback(request, request.fallback, timeout, results)
         endpoints = self._leader.before(request)
         if request.method != "GET" and needs_deadline(request):
             return self._deadlines.write(self._attempts, endpoints, request, timeout, results)
         return self._attempts(endpoints, request, timeout, results)
+
+    def _with_fallback(
+        self,
+        request: Request[T],
+        fallback: Callable[[], Request[T]],
+        timeout: float,
+        results: list[T],
+    ) -> Steps[None]:
+        try:
+            yield from self._steps(request._replace(fallback=None), timeout, results)
+        except errors.RequestError as error:
+            if type(error) is not errors.RequestError:
+                raise
+        if not results:
+            yield from self._steps(fallback(), timeout, results)
 
     def _attempts(
         self, endpoints: Sequence[Endpoint], request: Request[T], timeout: float, results: list[T]

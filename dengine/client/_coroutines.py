@@ -139,13 +139,13 @@ class Coroutines(AsyncDatabase):
         end: Bytes | None = None,
         limit: int | None = None,
         reverse: bool = False,
+        skip_locks: bool = False,
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> int:
         """Return the number of keys in a range. See `items` for the options."""
-        return await self._count(
-            check_range(prefix, start, end, limit, reverse), consistency, timeout
-        )
+        of = check_range(prefix, start, end, limit, reverse, skip_locks)
+        return await self._count(of, consistency, timeout)
 
     async def scan(
         self,
@@ -155,6 +155,7 @@ class Coroutines(AsyncDatabase):
         end: Bytes | None = None,
         limit: int | None = None,
         reverse: bool = False,
+        skip_locks: bool = False,
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> Page:
@@ -164,7 +165,7 @@ class Coroutines(AsyncDatabase):
             limit: The most items in the page: 1,000 by default, and 10,000 at most. A page ends
                 early once it reaches 1 MiB.
         """
-        of = check_range(prefix, start, end, limit, reverse, MAX_PAGE_ITEMS)
+        of = check_range(prefix, start, end, limit, reverse, skip_locks, MAX_PAGE_ITEMS)
         return await self._scan(of, consistency, timeout)
 
     async def txn(

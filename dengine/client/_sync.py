@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
 from dengine._api._sync import Database
@@ -73,6 +73,7 @@ class Client(HttpBackend, Database):
         certificate: File | tuple[File, File] | None = None,
     ) -> None:
         self._renewers = {}
+        self._deferred = {}
         super().__init__(endpoints, timeout, silence, token, ca, certificate)
 
     def __len__(self) -> int:
@@ -103,6 +104,7 @@ class Client(HttpBackend, Database):
         self, if_revisions: Mapping[Bytes, int] | None, fence: Fence | None, timeout: float | None
     ) -> Batch:
         return ClientBatch(
+            self,
             lambda request: self._request(request, timeout),
             lambda: self._request(LIMITS, timeout),
             if_revisions,
@@ -120,6 +122,8 @@ class Client(HttpBackend, Database):
         return list(stream), stream._rows.revision
 
     def _request(self, request: Request[T], timeout: float | None) -> T:
+        if self._deferred:
+            self._write_deferred()
         seconds = self._timeout if timeout is None else self._seconds(timeout)
         results: list[T] = []
         steps = self._steps(request, seconds, results)
@@ -188,7 +192,7 @@ class Items(NoSet[T]):
         self._rows = send()
         self._send = send
         self._iterator = Stream(self._rows, timeout)
-        self._members: set[T] | None = None  # the whole range, once `in` has read it
+        self._whole: dict[T, None] | None = None  # the whole range, once `in` has read it
 
     def _has_ended(self) -> bool:
         return self._iterator.has_ended()
@@ -209,20 +213,24 @@ class Items(NoSet[T]):
                 return False
         except (TypeError, ValueError):  # it cannot be a key or value
             return False
+        return member in self._all_rows()
+
+    def _all_rows(self) -> Collection[T]:
+        """Equal values count as one. That does no harm, since typed views read keys or pairs."""
         whole = self._iterator
         with whole.lock:
-            if self._members is None:
+            if self._whole is None:
                 if self._has_begun:
                     whole = Stream(self._send(), whole.timeout)
                 whole.rows.put_back(items := list(whole))
-                self._members = set(items)
-        return member in self._members
+                self._whole = dict.fromkeys(items)
+        return self._whole
 
     def close(self) -> None:
         """End the iteration and release the connection."""
         super().close()
         self._rows.close()
-        self._members = set()
+        self._whole = {}
 
 
 class ClientWatch(BaseClientWatch, Watch):

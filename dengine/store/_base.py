@@ -39,6 +39,7 @@ class BaseStore(CoreBackend, Database, MutableMapping[Any, bytes]):
             end: Bytes | None = None,
             limit: int | None = None,
             reverse: bool = False,
+            skip_locks: bool = False,
             consistency: Consistency | None = None,
             timeout: float | None = None,
         ) -> Items: ...
@@ -50,6 +51,7 @@ class BaseStore(CoreBackend, Database, MutableMapping[Any, bytes]):
             end: Bytes | None = None,
             limit: int | None = None,
             reverse: bool = False,
+            skip_locks: bool = False,
             consistency: Consistency | None = None,
             timeout: float | None = None,
         ) -> Keys: ...
@@ -61,6 +63,7 @@ class BaseStore(CoreBackend, Database, MutableMapping[Any, bytes]):
             end: Bytes | None = None,
             limit: int | None = None,
             reverse: bool = False,
+            skip_locks: bool = False,
             consistency: Consistency | None = None,
             timeout: float | None = None,
         ) -> Values: ...

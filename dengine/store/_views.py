@@ -14,6 +14,7 @@ from dengine._api.sets import TextSet
 from dengine._core.calls.writes import as_bytes
 from dengine._core.store.scan import Part, Scan
 from dengine._embedded.ranges import Range
+from dengine._model.names import is_lock
 from dengine._model.types import Bytes
 
 if TYPE_CHECKING:
@@ -47,7 +48,7 @@ class PinnedRange:
         target = as_bytes(key)
         if self._range.limit is not None:  # only a scan shows which keys are within the limit
             return next((value for key, value in self.scan(Part.PAIRS) if key == target), None)
-        if not target:
+        if not target or (self._range.skip_locks and is_lock(target)):
             return None
         only = Range(self._range.prefix, max(self._range.start, target), self._range.end, 1)
         first_key, value = next(only.scan(self._pin), (None, None))
@@ -75,7 +76,6 @@ class View(SingleUse[T]):
         return self._range.count(self._iterator)  # `list` asks for it too
 
     def _all_rows(self) -> Iterable[T]:
-        """Return the rows of the whole range, also those that iteration has already passed."""
         return () if self._range is None else self._range.scan(self._part)
 
     def _members(self) -> Iterable[T]:

@@ -19,10 +19,9 @@ import pytest
 
 import dengine
 from dengine._api import backend, locks
-from dengine._api.transact import KeyValue
 from dengine.cli import watchdog
 from dengine.errors import LeaseLostError
-from tests.campaigns.sim.locking import key_ahead
+from tests.campaigns.sim.locking import KeyValue, key_ahead
 from tests.support.cluster import eventually
 
 SOON_S = 10.0

@@ -88,7 +88,7 @@ def test_eventual_reads_stay_where_they_are(peers, default):
 @pytest.mark.parametrize("consistency", [None, "eventual", "lease", "linearizable"])
 def test_every_eventual_read_is_marked_as_such(consistency):
     selected = ranges.bounds("", "", None, None, False, consistency)
-    builders = ranges.page, ranges.count, ranges.items, ranges.keys, ranges.values, ranges.entries
+    builders = ranges.page, ranges.count, ranges.items, ranges.keys, ranges.entries
     requests = [
         kv.get("k", None, consistency),
         kv.entry("k", consistency),

@@ -60,11 +60,24 @@ def swap(txn):
     txn["trips/a"], txn["trips/b"] = txn.get("trips/b", b""), txn.get("trips/a", b"")
 
 
+def save_indexed(db):
+    def write(txn):
+        records = db.typed("trips/records/", int).within(txn)
+        for name, old in zip(names, records.get_many(names), strict=True):
+            del txn[f"trips/index/{old}/{name}"]
+            records[name] = new = (old or 0) + 1
+            txn[f"trips/index/{new}/{name}"] = ""
+
+    names = [*map(str, range(1000))]
+    db.transact(write)
+
+
 # The requests of a new, a warm and an idle client. A write first needs a deadline.
 CALLS = {
     "get": (lambda db: db.get("trips/a"), 1, 1, 1),
     "get_many": (lambda db: db.get_many(["trips/a", "trips/b"]), 1, 1, 1),
     "range": (lambda db: list(db.items("trips/")), 1, 1, 1),
+    "1,000 indexed records": (save_indexed, 3, 2, 3),
     "put": (lambda db: db.put("trips/a", "v"), 2, 1, 2),
     "put with a TTL": (lambda db: db.put("trips/t", "v", ttl=600), 2, 1, 2),
     "delete": (lambda db: db.delete("trips/t"), 2, 1, 2),

@@ -1,6 +1,6 @@
 """The methods that all six classes have, with their arguments."""
 
-RANGE = "prefix start *end *limit *reverse *consistency *timeout"
+RANGE = "prefix start *end *limit *reverse *skip_locks *consistency *timeout"
 # A * marks a keyword-only argument.
 SIGNATURES = {
     "get": "key default *consistency *timeout",

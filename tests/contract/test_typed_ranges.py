@@ -13,7 +13,6 @@ import pytest
 from jinja2 import Template
 
 from dengine import errors
-from dengine._api.typed import _base
 from tests.contract.blocking import Blocking, run, unwrapped
 
 FEW = {"a": 1, "b": 2, "c": 3}
@@ -100,18 +99,6 @@ def test_len_decodes_nothing(db):
     with pytest.raises(errors.DecodeError):
         next(items)
     assert list(items) == [("b", 2)]
-
-
-@on_stores
-@pytest.mark.parametrize("taken", [0, 1])
-def test_len_and_list_read_the_range_once_each_and_bool_one_row(db, taken, monkeypatch):
-    rows = []
-    monkeypatch.setattr(_base, "is_lock_row", rows.append)
-    items = view_of(db, MANY).items()
-    assert (bool(items), len(rows)) == (True, 1)
-    assert len(items) == len(MANY)
-    assert [next(items) for _ in range(taken)] + list(items) == list(MANY.items())
-    assert (bool(items), len(rows)) == (True, 2 * len(MANY))
 
 
 @on_stores

@@ -35,6 +35,9 @@ FEATURES = {
     "mirror": "async with db.mirror(k) as m: await m.wait(await db.put(k, 'v'), 60)",
     "machine": "assert await db.machine('days', Days).note(k) == 1",
     "typed": "view = db.typed(k, list[int]); await view.put('k', [1]); assert await view.get('k')",
+    "typed range": "view = db.typed(k); await view.update(iter([('k', 1)])); await view.scan()",
+    "typed transact": "async def f(t): t.add('k'); await t.get_many(['k']); await t.keys()\n"
+    "await db.typed(k, int).transact(f)",
     "typed msgpack": "await db.typed(k, codec='msgpack').put('k', {'a': 1})",
     "typed pickle": "await db.typed(k, codec='pickle').put('k', {1})",
     "cache": "c = dengine.AsyncCache(db, k); await c.set('k', 1, ttl=60); await c.get('k')",

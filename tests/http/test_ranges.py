@@ -168,7 +168,6 @@ BAD = {
     "limit=1e3": "The parameter limit=1e3 must be a number",
     "reverse=yes": "The parameter reverse=yes must be 1 or 0",
     "keys=1&count=1": "Keys=1 and count=1 cannot be combined",
-    "skip_locks=1": "Skip_locks=1 needs count=1",
     "export=1&keys=1": "Export=1 needs Accept: application/x-ndjson, and neither keys=1",
     "consistency=some": "The parameter consistency=some must be linearizable",
     "keys=%ff": "The parameter keys=\ufffd must be",

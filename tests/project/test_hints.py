@@ -23,15 +23,20 @@ CLASSES = [
 UNRESOLVED = {
     "AsyncClient": {"machine", "update"},
     "AsyncDatabase": {"machine", "update"},
+    "AsyncTransaction": {"update"},
     "AsyncTyped": {"update"},
+    "AsyncTypedTransaction": {"update"},
     "Client": {"machine", "update"},
     "Database": {"machine", "update"},
     "Engine": {"__init__", "machine", "open", "update"},
     "Outcome": {"the class"},
     "Store": {"the class", "__init__", "__new__", "machine", "update"},
+    "Transaction": {"update"},
     "Typed": {"update"},
     "TypedEntry": {"the class"},
     "TypedEvent": {"the class"},
+    "TypedPage": {"the class"},
+    "TypedTransaction": {"update"},
 }
 
 

@@ -183,6 +183,30 @@ def with_a_backend(backend: "DengineCache") -> Store:
     return store
 
 
+def with_views(db: dengine.Database) -> None:
+    def change(txn: dengine.Transaction) -> None:
+        assert_type(txn.get_many(["a"]), list[bytes | None])
+        assert_type(txn.keys(), Iterator[bytes])
+        assert_type(txn.pop("a", 0), bytes | int)
+        assert_type(names.within(txn).get_many(["a"]), list[str | None])
+        assert_type(names.within(txn).items(reverse=True), Iterator[tuple[str, str]])
+        assert_type(names.within(txn).entry("a"), dengine.TypedEntry[str] | None)
+        names.within(txn).add("a")  # type: ignore[misc]
+
+    names, numbers = db.typed("names/", str), db.typed("numbers/", int)
+    db.transact(change)
+    assert_type(names.scan().items, list[tuple[str, str]])
+    assert_type(numbers.add("a"), int)
+    with names.batch() as batch:
+        assert_type(numbers.within(batch), dengine.TypedBatch[int])
+        batch["a"] = 1  # type: ignore[assignment]
+
+
+async def with_async_views(names: dengine.AsyncTyped[str], txn: dengine.AsyncTransaction) -> None:
+    assert_type(await names.within(txn).values(), list[str])
+    assert_type(await names.get("a", consistency="eventual"), str | None)
+
+
 def with_wrappers(store: object, transaction: object) -> None:
     view: dengine.Typed[int] = dengine.Typed(store, "numbers/", int, "json")
     assert_type(dengine.TypedTransaction(view, transaction)["one"], int)

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.released.versions import OLD, PREVIOUS, THIS, Mixed, output
+from tests.released.views import VIEWS
 from tests.support.proxies import proxies, proxy
 
 pytestmark = pytest.mark.released(PREVIOUS)
@@ -27,12 +28,15 @@ for i, key in enumerate([*rows][-30:], 1):
         db.transact(move)
     assert (db.add("n"), db.get("b", consistency="linearizable")) == (i, b"%d" % i)
 
+exec(VIEWS)
+
 async def main():
     async with dengine.AsyncClient(sys.argv[1], timeout=20) as db:
+        assert await db.typed("view/").keys(limit=2) == ["0000", "0001"]
         found = await asyncio.gather(*(db.get_many([key]) for key in rows))
         assert found == [[value] for value in rows.values()]
 asyncio.run(main())
-"""
+""".replace("VIEWS", repr(VIEWS))
 
 
 def run(tree, *ports):

@@ -9,6 +9,7 @@ import pytest
 
 from tests.released import versions
 from tests.released.versions import OLD, PREVIOUS, THIS
+from tests.released.views import VIEWS
 from tests.shared.processes import kill, node_pid
 
 pytestmark = pytest.mark.released(PREVIOUS)
@@ -26,6 +27,7 @@ async def main():
     async with dengine.connect_async(sys.argv[1]) as db:
         assert await db.items("k/") == [*rows.items()] and len(await db.keys("k/000")) == 10
         assert await db.transact(lambda t: t.get("a")) == await db.get("b")
+        assert await db.typed("view/").keys(limit=2) == ["0000", "0001"]
 
 with dengine.connect(sys.argv[1]) as db:
     db.update(rows)
@@ -37,8 +39,9 @@ with dengine.connect(sys.argv[1]) as db:
         with db.lock("job") as lock, db.lease() as lease:
             db.transact(move, fence=lock)
             assert lease.keys() == []
+        exec(VIEWS)
         asyncio.run(main())
-"""
+""".replace("VIEWS", repr(VIEWS))
 
 
 def start(tree, program, path):

@@ -140,7 +140,7 @@ def test_closed_handle_reads_no_further_page(store, path):
 @needs_direct_reads
 def test_only_a_pin_that_the_node_holds_is_read(store, path):
     def read(tree):
-        return store._direct_page(tree, ALL, Part.PAIRS, 2, 1000)
+        return store._direct_page(tree, (*ALL, False), Part.PAIRS, 2, 1000)
 
     page = (ROWS[:2], ROWS[2][0], False)
     with Wire(path) as wire:

@@ -17,7 +17,7 @@ import pytest
 
 from dengine import Client, Engine, Store, Transaction
 from dengine._api import deletions
-from dengine._api.transact import KeyValue, Retries, _sync
+from dengine._api.transact import Retries, _sync
 from dengine.errors import OutcomeUnknownError, RequestError, UnavailableError
 from tests.model import Command, Generator, Model, perform, perform_async
 from tests.support.cluster import Cluster
@@ -161,11 +161,8 @@ def test_transact_reruns_only_after_a_failed_comparison() -> None:
     runs = []
 
     class Reader:
-        def entry(self, key: bytes) -> KeyValue:
-            return KeyValue(key, b"v", 3)
-
-        def range(self, *_: bytes) -> list[KeyValue]:
-            return []
+        def entry(self, key):
+            return key, b"v", 3
 
     def commit(compare: list[dict[str, Any]], then: list[dict[str, Any]]) -> bool:
         assert compare == [{"key": b"a", "revision": 3}]
@@ -290,7 +287,9 @@ BAD_CALLS: dict[str, Callable[[Any], object]] = {
     "in then[0].then[1]: unknown operation 'set'": lambda s: s.txn(
         then=[{"txn": {"then": [{"get": {"key": "a"}}, {"set": {}}]}}]
     ),
-    "in then[0]: ttl must be a number": lambda s: s.transact(lambda t: t.put("a", "x", ttl=-1)),
+    "in the put of '…': ttl must be a number": lambda s: s.transact(
+        lambda t: t.put("a", "x", ttl=-1)
+    ),
     "ttl and lease are mutually exclusive": lambda s: s.put("a", "b", ttl=1, lease=3),
     "(name, token) pair": lambda s: s.put("a", "b", fence="lock"),
     "token) pair": lambda s: s.delete("a", fence=5),

@@ -1,5 +1,9 @@
 """`update` of a typed view writes in batches, with the outcome of one write for each pair."""
 
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from types import SimpleNamespace
+
 import pytest
 
 import dengine
@@ -16,14 +20,40 @@ def store(tmp_path):
         yield opened
 
 
-@pytest.mark.parametrize("kind", [dict, list, tuple, lambda pairs: pairs])
-def test_containers_are_batched(store, kind):
+@pytest.mark.parametrize("kind", [dict, list, tuple, iter, lambda pairs: pairs])
+def test_any_iterable_is_batched(store, kind):
     (view := store.typed("n/", int)).update(kind(NUMBERS.items()))
     assert (dict(view.items()), store.revision) == (NUMBERS, 3)
 
 
-def test_generator_reads_its_earlier_writes(store):
+def test_a_batch_is_bounded_by_its_bytes(store):
+    def pairs():
+        for number in range(40):
+            yield str(number), bytes(1 << 20)
+            revisions.add(other.submit(lambda: store.revision).result())
+
+    revisions = set()
+    with ThreadPoolExecutor(1) as other:  # a call in another thread writes no pairs
+        store.typed("n/", bytes, codec="msgpack").update(pairs())
+    assert len(revisions) == 3
+
+
+def test_a_failure_that_the_iterable_catches_still_ends_the_update(store):
+    def pairs():
+        yield from [("a", 1), ("b" * 5000, 2)]
+        with suppress(errors.Error):
+            store.get("a")
+        yield "c", 3
+
     view = store.typed("n/", int)
+    with pytest.raises(errors.PartialWriteError, match="1 key was written"):
+        view.update(pairs())
+    assert dict(view.items()) == {"a": 1}
+
+
+def test_a_wrapper_without_private_methods_gets_one_write_for_each_pair(store):
+    wrapper = SimpleNamespace(get=store.get, put=store.put)
+    view = dengine.Typed(wrapper, "n/", int, "json")
     view.update(("sum", view.get("sum", 0) + i) for i in range(5))
     assert view["sum"] == 10
 

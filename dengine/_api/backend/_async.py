@@ -82,10 +82,6 @@ class AsyncBackend(ABC):
         self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
     ) -> Awaitable[int]: ...
     @abstractmethod
-    def _count_without_locks(self, of: RangeArguments) -> Awaitable[int]:
-        """Count the keys that a typed view shows."""
-
-    @abstractmethod
     def _scan(
         self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
     ) -> Awaitable[Page]: ...

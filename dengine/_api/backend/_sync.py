@@ -83,10 +83,6 @@ class Backend(ABC):
         self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
     ) -> int: ...
     @abstractmethod
-    def _count_without_locks(self, of: RangeArguments) -> int:
-        """Count the keys that a typed view shows."""
-
-    @abstractmethod
     def _scan(
         self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
     ) -> Page: ...

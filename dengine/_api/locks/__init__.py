@@ -50,7 +50,7 @@ from dengine._api.leases.state import (
     Block,
 )
 from dengine._api.leases.threads import BlockExit, Lease, LeaseBackend, block_of
-from dengine._model.arguments import Duration, Fence, as_bytes, check_fence
+from dengine._model.arguments import Duration, Fence, RangeArguments, as_bytes, check_fence
 from dengine._model.interrupts import ignoring_watch_timeout
 from dengine._model.names import WAITERS as WAITERS
 from dengine._model.names import masked_lock
@@ -98,6 +98,7 @@ class Name:
     def __init__(self, name: Bytes) -> None:
         self.raw = as_bytes(name)
         self.waiters = self.raw + WAITERS  # prefix of the keys of the holder and all waiters
+        self.range: RangeArguments = self.waiters, b"", b"", None, False, False
         if not 1 <= len(self.raw) <= MAX_NAME_BYTES:
             raise RequestError(
                 f"lock name must be 1 to {MAX_NAME_BYTES} bytes long, not {len(self.raw)}"

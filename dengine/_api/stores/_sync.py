@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol, TypeVar
 
 from dengine._api.interfaces import Batch, RangeIterator, Watch
 from dengine._api.locks import Lock
 from dengine._api.transact._sync import Transaction
 from dengine._model.arguments import Duration, Fence, LeaseOrId
-from dengine._model.types import Consistency, Entry, Event
+from dengine._model.types import Consistency, Entry, Event, Page
 
 T = TypeVar("T")
 
@@ -21,7 +21,12 @@ class StoreLike(Protocol):
     """
 
     def get(self, key: str) -> bytes | None: ...
-    def get_many(self, keys: Iterable[str]) -> list[bytes | None]: ...
+    def get_many(
+        self, keys: Iterable[str], *, consistency: Consistency | None, timeout: float | None
+    ) -> list[bytes | None]: ...
+    def entry(
+        self, key: str, *, consistency: Consistency | None = None, timeout: float | None = None
+    ) -> Entry | None: ...
     def put(
         self,
         key: str,
@@ -31,18 +36,82 @@ class StoreLike(Protocol):
         ttl: Duration | None = None,
         lease: LeaseOrId | None = None,
         fence: Fence | None = None,
+        timeout: float | None = None,
     ) -> int: ...
-    def entry(self, key: str) -> Entry | None: ...
-    def delete(self, key: str, *, if_revision: int | None, fence: Fence | None) -> bool: ...
-    def touch(self, key: str, ttl: Duration | None, *, fence: Fence | None = None) -> bool: ...
+    def delete(
+        self, key: str, *, if_revision: int | None, fence: Fence | None, timeout: float | None
+    ) -> bool: ...
+    def add(
+        self, key: str, n: int, *, ttl: Duration | None, fence: Fence | None, timeout: float | None
+    ) -> int: ...
+    def touch(
+        self, key: str, ttl: Duration | None, *, fence: Fence | None, timeout: float | None
+    ) -> bool: ...
     def items(
-        self, *, prefix: str, start: str | bytes, end: str | None, limit: int | None, reverse: bool
+        self,
+        prefix: str,
+        start: bytes,
+        *,
+        end: bytes,
+        limit: int | None,
+        reverse: bool,
+        skip_locks: bool,
+        consistency: Consistency | None,
+        timeout: float | None,
     ) -> RangeIterator[tuple[bytes, bytes]]: ...
     def keys(
-        self, *, prefix: str, start: str | bytes, end: str | None, limit: int | None, reverse: bool
+        self,
+        prefix: str,
+        start: bytes,
+        *,
+        end: bytes,
+        limit: int | None,
+        reverse: bool,
+        skip_locks: bool,
+        consistency: Consistency | None,
+        timeout: float | None,
     ) -> RangeIterator[bytes]: ...
-    def delete_range(self, prefix: str, start: bytes) -> int: ...
-    def batch(self) -> Batch: ...
+    def count(
+        self,
+        prefix: str,
+        start: bytes,
+        *,
+        end: bytes,
+        limit: int | None,
+        reverse: bool,
+        skip_locks: bool,
+        consistency: Consistency | None,
+        timeout: float | None,
+    ) -> int: ...
+    def scan(
+        self,
+        prefix: str,
+        start: bytes,
+        *,
+        end: bytes,
+        limit: int | None,
+        reverse: bool,
+        skip_locks: bool,
+        consistency: Consistency | None,
+        timeout: float | None,
+    ) -> Page: ...
+    def delete_range(
+        self,
+        prefix: str,
+        start: bytes,
+        end: bytes | None = None,
+        limit: int | None = None,
+        *,
+        fence: Fence | None = None,
+        timeout: float | None = None,
+    ) -> int: ...
+    def batch(
+        self,
+        *,
+        if_revisions: Mapping[str, int] | None = None,
+        fence: Fence | None = None,
+        timeout: float | None = None,
+    ) -> Batch: ...
     def transact(
         self,
         function: Callable[[Transaction], T],
@@ -55,6 +124,8 @@ class StoreLike(Protocol):
         key: str | None = None,
         *,
         prefix: str | None,
+        start: bytes | None,
+        end: bytes | None,
         since: int | None,
         previous: bool,
         timeout: float | None,

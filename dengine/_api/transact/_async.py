@@ -3,27 +3,31 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack, suppress
 from typing import Any, Protocol, TypeVar, overload
 
 from dengine._api.transact import (
     NO_DEFAULT,
+    AsyncRows,
     AsyncTransactionBase,
-    Bounds,
-    KeyValue,
-    Read,
-    Record,
     Retries,
-    RevisionGoneError,
     retrying,
 )
-from dengine._model.arguments import as_bytes, check_range
+from dengine._api.transact.record import Read, Record, RevisionGoneError, Values
+from dengine._model.arguments import (
+    RangeArguments,
+    as_bytes,
+    check_keys,
+    check_range,
+    is_empty_range,
+)
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.outcomes import Operations
-from dengine._model.types import Bytes, public
+from dengine._model.types import Bytes, Entry, public
 from dengine._system.clock import monotonic
-from dengine.errors import LeaseLostError
+from dengine.errors import LeaseLostError, RequestError
 
 T = TypeVar("T")
 
@@ -31,18 +35,27 @@ T = TypeVar("T")
 class AsyncReader(Protocol):
     """Reads either from one revision or, on each call, from the latest."""
 
+    @property
+    def revision(self) -> int:
+        """The latest revision at which a key was read, or 0."""
+
     async def entry(self, key: bytes) -> Read | None: ...
-    async def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]: ...
+    async def entries(self, keys: list[bytes]) -> list[Read | None]:
+        """Read the keys at one revision."""
+
+    async def range(self, of: RangeArguments) -> list[Read]: ...
+    async def keys(self, of: RangeArguments) -> tuple[list[bytes], int]:
+        """Return the keys of a range, and the revision at which they were read."""
 
 
 @public
 class AsyncTransaction(AsyncTransactionBase):
     """The object that `AsyncDatabase.transact` passes to its function.
 
-    Read with `await t.get(key)` and `await t.items(prefix)`, and write with `t[key] = value` and
-    `del t[key]`. A blocking transaction also has `t[key]` and `key in t`. Reads see its own writes.
-    When the function returns, these are committed at one revision, provided that nothing it read
-    has changed.
+    It has the reads and writes of its store. Await the reads, such as `await t.get(key)`, but not
+    the writes, such as `t[key] = value`. A blocking transaction also has `t[key]` and `key in t`.
+    Reads see its own writes. When the function returns, these are committed at one revision,
+    provided that nothing it read has changed.
     """
 
     def __init__(self, store: object, reader: AsyncReader, record: Record) -> None:
@@ -64,7 +77,31 @@ class AsyncTransaction(AsyncTransactionBase):
                 self._record.fail_read(error)
         return self._record.value(name, default)
 
-    async def pop(self, key: Bytes, default: Any = NO_DEFAULT) -> Any:
+    async def entry(self, key: Bytes) -> Entry | None:
+        """Return the key's value with its `mod_revision`, or None.
+
+        If the transaction has changed the key, its `mod_revision` is not known yet, and is 0.
+        """
+        if (value := await self.get(name := as_bytes(key))) is None:
+            return None
+        return Entry(value, self._record.mod_revision(name), self._reader.revision)
+
+    async def get_many(self, keys: Iterable[Bytes]) -> list[bytes | None]:
+        """Return the values of up to 10,000 keys in one request, with None for a missing key."""
+        record = self._record
+        names = check_keys(keys)
+        if unread := [key for key in dict.fromkeys(names) if not record.has_key(key)]:
+            try:
+                record.add_reads(unread, await self._reader.entries(unread))
+            except RevisionGoneError as error:
+                record.fail_read(error)
+        return [record.value(key, None) for key in names]
+
+    @overload
+    async def pop(self, key: Bytes) -> bytes: ...
+    @overload
+    async def pop(self, key: Bytes, default: T) -> bytes | T: ...
+    async def pop(self, key: Bytes, default: object = NO_DEFAULT) -> object:
         """Return the key's value as bytes, and delete the key when the transaction commits.
 
         If the key does not exist, return `default`, or raise KeyError if none was given.
@@ -77,6 +114,22 @@ class AsyncTransaction(AsyncTransactionBase):
             raise KeyError(key)
         return default
 
+    async def popitem(self) -> tuple[bytes, bytes]:
+        """Return the first key that is not a lock's, with its value, and delete it at the commit.
+
+        Raise KeyError if there is none.
+        """
+        for key, value in await self.items(limit=1, skip_locks=True):
+            del self[key]
+            return key, value
+        raise KeyError("the store is empty")
+
+    async def setdefault(self, key: Bytes, default: Bytes = b"") -> bytes:
+        """Return the key's value, after setting it to `default` if the key does not exist."""
+        if (value := await self.get(key)) is None:
+            self[key] = value = as_bytes(default)
+        return value
+
     async def items(
         self,
         prefix: Bytes = b"",
@@ -84,22 +137,82 @@ class AsyncTransaction(AsyncTransactionBase):
         *,
         end: Bytes | None = None,
         limit: int | None = None,
-    ) -> list[tuple[bytes, bytes]]:
+        reverse: bool = False,
+        skip_locks: bool = False,
+    ) -> AsyncRows[tuple[bytes, bytes]]:
         """Return the (key, value) pairs of a range in key order. See `AsyncDatabase.items`.
 
+        Adding, changing or deleting a key in the range causes a conflict.
+
         Args:
-            limit: At most this many keys. Changes after the last of them cause no conflict.
+            limit: At most this many keys. Changes beyond the last of them cause no conflict.
         """
-        prefix, start, end, _, _ = check_range(prefix, start, end or b"", limit, False)
-        bounds = prefix, start, end
-        if self._record.needs_range(bounds, limit):
-            count = self._record.to_read(limit)
-            try:
-                found = await self._reader.range(bounds, count)
-                bounds = self._record.add_range(bounds, found, count)
-            except RevisionGoneError as error:
-                self._record.fail_read(error)
-        return self._record.items(bounds, limit)
+        of = check_range(prefix, start, end, limit, reverse, skip_locks)
+        return self._rows([*(await self._range(of, True)).items()])
+
+    async def values(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        skip_locks: bool = False,
+    ) -> AsyncRows[bytes]:
+        """Return the values of a range in key order. See `items`."""
+        of = check_range(prefix, start, end, limit, reverse, skip_locks)
+        return self._rows([*(await self._range(of, True)).values()])
+
+    async def keys(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        skip_locks: bool = False,
+    ) -> AsyncRows[bytes]:
+        """Return the keys of a range, in order. Changing only a value causes no conflict."""
+        of = check_range(prefix, start, end, limit, reverse, skip_locks)
+        return self._rows([*await self._range(of, False)])
+
+    async def count(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        skip_locks: bool = False,
+    ) -> int:
+        """Return the number of keys in a range. This reads them as `keys` does."""
+        of = check_range(prefix, start, end, limit, reverse, skip_locks)
+        return len(await self._range(of, False))
+
+    async def _range(self, of: RangeArguments, has_values: bool) -> Values:
+        prefix, start, end, limit, reverse, _ = of
+        record = self._record
+        if limit == 0 or is_empty_range(prefix, start, end):
+            return {}
+        result = record.known_range(of, has_values)
+        count = limit and min(limit + len(record.writes), sys.maxsize)
+        try:
+            while result is None:
+                # The keys of locks are read too, since the comparisons of the commit count them.
+                part = prefix, start, end, count, reverse, False
+                if has_values:
+                    found = await self._reader.range(part)
+                    result = record.add_range(of, found, len(found) != count)
+                else:
+                    keys, revision = await self._reader.keys(part)
+                    result = record.add_keys(of, keys, len(keys) != count, revision)
+                count = count and 4 * count
+        except RevisionGoneError as error:
+            record.fail_read(error)
+        return result
 
 
 async def run_async(
@@ -136,6 +249,10 @@ async def run_async(
                 ):
                     result: T = record.finish()
                     return result
+            except RequestError as error:
+                if error is not record.error:
+                    record.reword(error)
+                raise
             finally:
                 record.error = None  # its traceback refers to the record
             if key_lock := retries.on_conflict(record, asyncio.Lock, asyncio.get_running_loop()):

@@ -2,38 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from functools import partial
 from itertools import chain
+from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
-from dengine._api.backend._sync import Backend
-from dengine._api.blocking import run_blocking
-from dengine._api.interfaces import RangeIterator, Watch
+from dengine._api.interfaces import Batch, RangeIterator, Watch
 from dengine._api.many import Progress
 from dengine._api.transact._sync import Transaction
 from dengine._api.typed._base import (
-    BATCHED,
-    TransactionBase,
     TypedBase,
     TypedEntry,
     TypedEvent,
+    TypedPage,
     View,
     allows_none,
     is_true,
     key_error,
 )
 from dengine._api.typed._mirrors import TypedMirror, with_typed_events
-from dengine._model.arguments import (
-    MAX_KEYS,
-    NO_DEFAULT,
-    Duration,
-    Fence,
-    LeaseOrId,
-    check_range,
-    pairs_of,
+from dengine._api.typed._ranges import (
+    converted_items,
+    converted_keys,
+    converted_values,
 )
+from dengine._api.typed.transactions._sync import TypedTransaction
+from dengine._model.arguments import MAX_KEYS, NO_DEFAULT, Duration, Fence, LeaseOrId, pairs_of
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import Consistency, public
 from dengine._values.codecs import decode_error
@@ -44,6 +39,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 R = TypeVar("R")
+CONTAINERS: tuple[type, ...] = Mapping, list, tuple, type({}.items())  # iterating uses no store
+UPDATE_BYTES = 16 << 20  # of the values that `update` collects before it writes them
 
 
 @public
@@ -52,39 +49,81 @@ class Typed(TypedBase[T]):
 
     Keys are str and omit the prefix. Every read returns a new object, so write it back after
     changing it, or use `modify`. Writing a value of the wrong type raises ArgumentError, and
-    reading one raises DecodeError. Ranges and watches skip the keys of locks. A blocking view is
-    also a MutableMapping. Until iteration begins, its keys and items have set operators, and with a
-    Store its ranges have `len`. Both load the range.
+    reading one raises DecodeError. Options mean what they do for the store. Ranges and watches skip
+    the keys of locks. A blocking view is also a MutableMapping. Until iteration begins, its keys
+    and items have set operators, which load the range, and with a Store its ranges have `len`.
     """
 
     @overload
-    def get(self, key: str, default: None = None) -> T | None: ...
+    def get(
+        self,
+        key: str,
+        default: None = None,
+        *,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> T | None: ...
     @overload
-    def get(self, key: str, default: T) -> T: ...
+    def get(
+        self,
+        key: str,
+        default: T,
+        *,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> T: ...
     @overload
-    def get(self, key: str, default: R) -> T | R: ...
-    def get(self, key: str, default: object = None) -> Any:
+    def get(
+        self,
+        key: str,
+        default: R,
+        *,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> T | R: ...
+    def get(  # Python calls a function more quickly if it has no keyword-only parameter
+        self,
+        key: str,
+        default: object = None,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> Any:
         """Return the key's value, or `default` if the key does not exist."""
         try:
             key = self._prefix + key
         except TypeError:
             raise key_error(key) from None
-        data = self._get(key)
+        if consistency is None and timeout is None:
+            data = self._get(key)
+        else:
+            data = self._get(key, consistency=consistency, timeout=timeout)
         try:
             return default if data is None else self._loads(data)
         except Exception as error:
             raise decode_error(key, error) from None
 
-    def entry(self, key: str) -> TypedEntry[T] | None:
+    def entry(
+        self, key: str, *, consistency: Consistency | None = None, timeout: float | None = None
+    ) -> TypedEntry[T] | None:
         """Return the key's value with the `mod_revision` that `if_revision` needs, or None."""
-        if (found := self._store.entry(key := self._key(key))) is None:
+        key = self._key(key)
+        found = self._store.entry(key, consistency=consistency, timeout=timeout)
+        if found is None:
             return None
-        return TypedEntry(self._decode(key, found.value), found.mod_revision, found.revision)
+        value, mod_revision, revision = found
+        return TypedEntry(self._codec.decode(key, value), mod_revision, revision)
 
-    def get_many(self, keys: Iterable[str]) -> list[T | None]:
+    def get_many(
+        self,
+        keys: Iterable[str],
+        *,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> list[T | None]:
         """Return the values of several keys at one revision, with None for a missing key."""
         names = self._keys(keys)
-        return list(map(self._decode, names, self._store.get_many(names)))
+        found = self._store.get_many(names, consistency=consistency, timeout=timeout)
+        return [*map(self._decode, names, found)]
 
     def put(
         self,
@@ -95,21 +134,60 @@ class Typed(TypedBase[T]):
         ttl: Duration | None = None,
         lease: LeaseOrId | None = None,
         fence: Fence | None = None,
+        timeout: float | None = None,
     ) -> int:
         """Set a key and return the revision of the write. See `Database.put`."""
+        key = self._key(key)
         return self._store.put(
-            *self._encode(key, value), if_revision=if_revision, ttl=ttl, lease=lease, fence=fence
+            key,
+            self._codec.encode(key, value),
+            if_revision=if_revision,
+            ttl=ttl,
+            lease=lease,
+            fence=fence,
+            timeout=timeout,
         )
 
     def delete(
-        self, key: str, *, if_revision: int | None = None, fence: Fence | None = None
+        self,
+        key: str,
+        *,
+        if_revision: int | None = None,
+        fence: Fence | None = None,
+        timeout: float | None = None,
     ) -> bool:
         """Delete a key and return whether it existed. See `Database.delete`."""
-        return self._store.delete(self._key(key), if_revision=if_revision, fence=fence)
+        try:
+            key = self._prefix + key
+        except TypeError:
+            raise key_error(key) from None
+        return self._store.delete(key, if_revision=if_revision, fence=fence, timeout=timeout)
 
-    def touch(self, key: str, ttl: Duration | None, *, fence: Fence | None = None) -> bool:
+    def add(
+        self: Typed[int],
+        key: str,
+        n: int = 1,
+        *,
+        ttl: Duration | None = None,
+        fence: Fence | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Atomically add `n` to a counter and return its new value. See `Database.add`.
+
+        Raises ArgumentError unless the view has the type `int` and the codec "json".
+        """
+        return self._store.add(self._counter(key), n, ttl=ttl, fence=fence, timeout=timeout)
+
+    def touch(
+        self,
+        key: str,
+        ttl: Duration | None,
+        *,
+        fence: Fence | None = None,
+        timeout: float | None = None,
+    ) -> bool:
         """Replace the key's TTL, and return whether the key exists."""
-        return self._store.touch(self._key(key), ttl, fence=fence)
+        return self._store.touch(self._key(key), ttl, fence=fence, timeout=timeout)
 
     def modify(
         self,
@@ -119,6 +197,7 @@ class Typed(TypedBase[T]):
         default: T = NO_DEFAULT,
         ttl: Duration | None = None,
         fence: Fence | None = None,
+        timeout: float | None = None,
     ) -> T:
         """Atomically replace the key's value with `function(value)`, and return the new value.
 
@@ -131,6 +210,7 @@ class Typed(TypedBase[T]):
                 KeyError is raised.
             ttl: The key's new time to live. By default, it keeps its TTL or lease.
             fence: A lock, or its (name, token) pair. Write only while that lock is held.
+            timeout: As in `transact`.
         """
 
         name = self._key(key)
@@ -153,12 +233,14 @@ class Typed(TypedBase[T]):
                     "the function changed its argument but returned None, so nothing was "
                     "written; return the new value"
                 )
-            t.put(name, codec.encode(name, new, None if is_complete else stored), ttl=ttl)
+            data = codec.encode(name, new, None if is_complete else stored)
             if ttl is None and stored is not None:
-                t._record.keep_lease(name.encode())
+                t._record.put_with_same_lease(name.encode(), data)
+            else:
+                t.put(name, data, ttl=ttl)
             return new
 
-        return self._store.transact(change, fence=fence, timeout=None)
+        return self._store.transact(change, fence=fence, timeout=timeout)
 
     def transact(
         self,
@@ -172,18 +254,41 @@ class Typed(TypedBase[T]):
             lambda t: function(TypedTransaction(self, t)), fence=fence, timeout=timeout
         )
 
-    def within(self, transaction: Transaction | TypedTransaction[Any]) -> TypedTransaction[T]:
-        """Return this view's part of a transaction, so that several views can change atomically.
+    def batch(
+        self,
+        *,
+        if_revisions: Mapping[str, int] | None = None,
+        fence: Fence | None = None,
+        timeout: float | None = None,
+    ) -> TypedBatch[T]:
+        """Return a batch, whose changes are written atomically when its block ends.
 
-        Raises ArgumentError unless the transaction is of the store or client that made this view.
+        See `Database.batch`. Other views can add to it through `within`.
         """
-        inner = getattr(transaction, "_transaction", transaction)
-        if not isinstance(inner, Transaction) or inner._store is not self._store:
-            raise ArgumentError(
-                "`within` takes a transaction of the store or client that made this view; get both "
-                "from the same object"
-            )
-        return TypedTransaction(self, inner)
+        if isinstance(if_revisions, Mapping):  # the store rejects anything else
+            if_revisions = {self._key(key): revision for key, revision in if_revisions.items()}
+        batch = self._store.batch(if_revisions=if_revisions, fence=fence, timeout=timeout)
+        return TypedBatch(self, batch)
+
+    @overload
+    def within(self, transaction: Transaction | TypedTransaction[Any]) -> TypedTransaction[T]: ...
+    @overload
+    def within(self, transaction: Batch | TypedBatch[Any]) -> TypedBatch[T]: ...
+    def within(self, transaction: object) -> TypedTransaction[T] | TypedBatch[T]:
+        """Return this view's part of a transaction or batch, so that several change atomically.
+
+        Raises ArgumentError unless that belongs to the store or client that made this view.
+        """
+        inner: Any = getattr(transaction, "_transaction", transaction)
+        if type(inner) is Transaction and inner._store is self._store:
+            return TypedTransaction(self, inner)
+        inner = getattr(inner, "_batch", inner)
+        if isinstance(inner, Batch) and getattr(inner, "_store", None) is self._store:
+            return TypedBatch(self, inner)
+        raise ArgumentError(
+            "`within` takes a transaction or a batch of the store or client that made this view; "
+            "get both from the same object"
+        )
 
     def items(  # type: ignore[override,unused-ignore]
         self,
@@ -193,13 +298,24 @@ class Typed(TypedBase[T]):
         end: str | None = None,
         limit: int | None = None,
         reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
     ) -> RangeIterator[tuple[str, T]]:
         """Return the (key, value) pairs of a range. See `Database.items`.
 
         After a DecodeError, the iterator continues with the next key.
         """
-        read = partial(self._store.items, **self._range(prefix, start, end), reverse=reverse)
-        return self._convert_items(read, limit)
+        rows = self._store.items(
+            self._key(prefix),
+            self._bound(start),
+            end=self._bound(end),
+            limit=limit,
+            reverse=reverse,
+            skip_locks=True,
+            consistency=consistency,
+            timeout=timeout,
+        )
+        return converted_items(self._item, rows)
 
     def keys(  # type: ignore[override,unused-ignore]
         self,
@@ -209,10 +325,21 @@ class Typed(TypedBase[T]):
         end: str | None = None,
         limit: int | None = None,
         reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
     ) -> RangeIterator[str]:
         """Return the keys of a range, in order."""
-        read = partial(self._store.keys, **self._range(prefix, start, end), reverse=reverse)
-        return self._convert_keys(read, limit)
+        rows = self._store.keys(
+            self._key(prefix),
+            self._bound(start),
+            end=self._bound(end),
+            limit=limit,
+            reverse=reverse,
+            skip_locks=True,
+            consistency=consistency,
+            timeout=timeout,
+        )
+        return converted_keys(self._name, rows, self._prefix)
 
     def values(  # type: ignore[override,unused-ignore]
         self,
@@ -222,52 +349,126 @@ class Typed(TypedBase[T]):
         end: str | None = None,
         limit: int | None = None,
         reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
     ) -> RangeIterator[T]:
         """Return the values of a range, in key order."""
-        read = partial(self._store.items, **self._range(prefix, start, end), reverse=reverse)
-        return self._convert_pairs(lambda item: self._item(item)[1], read, limit)
+        rows = self._store.items(
+            self._key(prefix),
+            self._bound(start),
+            end=self._bound(end),
+            limit=limit,
+            reverse=reverse,
+            skip_locks=True,
+            consistency=consistency,
+            timeout=timeout,
+        )
+        return converted_values(self._value, rows)
 
-    def count(self, prefix: str = "", start: str = "", *, end: str | None = None) -> int:
-        """Return the number of keys in a range, without the keys of locks."""
-        if isinstance(self._store, Backend):  # a wrapper has only the public methods
-            of = check_range(**self._range(prefix, start, end), limit=None, reverse=False)
-            return self._store._count_without_locks(of)
-        count = 0
-        for _ in self.keys(prefix, start, end=end):
-            count += 1
-        return count
+    def count(
+        self,
+        prefix: str = "",
+        start: str = "",
+        *,
+        end: str | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Return the number of keys in a range."""
+        return self._store.count(
+            self._key(prefix),
+            self._bound(start),
+            end=self._bound(end),
+            limit=limit,
+            reverse=reverse,
+            skip_locks=True,
+            consistency=consistency,
+            timeout=timeout,
+        )
+
+    def scan(
+        self,
+        prefix: str = "",
+        start: str = "",
+        *,
+        end: str | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> TypedPage[T]:
+        """Return one page of a range. See `Database.scan`."""
+        items, revision, bound = self._store.scan(
+            self._key(prefix),
+            self._bound(start),
+            end=self._bound(end),
+            limit=limit,
+            reverse=reverse,
+            skip_locks=True,
+            consistency=consistency,
+            timeout=timeout,
+        )
+        rest = (
+            None if bound is None else bound[self._prefix_bytes :].decode(errors="surrogateescape")
+        )
+        return TypedPage([*map(self._item, items)], revision, rest)
+
+    def delete_range(
+        self,
+        prefix: str | None = None,
+        start: str | None = None,
+        end: str | None = None,
+        limit: int | None = None,
+        *,
+        fence: Fence | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Delete the keys of a range, and return their number. See `Database.delete_range`."""
+        bounds = self._bounds_to_delete(prefix, start, end)
+        return self._store.delete_range(*bounds, limit, fence=fence, timeout=timeout)
 
     def watch(
         self,
         key: str | None = None,
         *,
         prefix: str | None = None,
+        start: str | None = None,
+        end: str | None = None,
         since: int | None = None,
         previous: bool = False,
         timeout: float | None = None,
     ) -> TypedWatch[T]:
-        """Watch a key, a prefix or the whole view. See `Database.watch`."""
+        """Watch a key, a range or the whole view. See `Database.watch`."""
         if key is None:
             prefix = self._key(prefix or "")
-        else:  # the store rejects a key together with a prefix
+        else:  # the store rejects a key together with a range
             key = self._key(key)
         watch = self._store.watch(
-            key, prefix=prefix, since=since, previous=previous, timeout=timeout
+            key,
+            prefix=prefix,
+            start=self._bound(start) or None,
+            end=self._bound(end) or None,
+            since=since,
+            previous=previous,
+            timeout=timeout,
         )
         return TypedWatch(self, watch)
 
     def mirror(
         self,
+        prefix: str = "",
         *,
         on_change: Callable[[TypedEvent[T]], object] | None = None,
         consistency: Consistency | None = None,
     ) -> TypedMirror[T]:
-        """Return a live, read-only dict of the view's keys. See `Database.mirror`.
+        """Return a live, read-only dict of the keys with `prefix`. See `Database.mirror`.
 
         `on_change` is not told of a value of the wrong type, which is logged instead.
         """
         callback = with_typed_events(self, on_change)
-        mirror = self._store.mirror(self._prefix, on_change=callback, consistency=consistency)
+        mirror = self._store.mirror(self._key(prefix), on_change=callback, consistency=consistency)
         return TypedMirror(self, mirror)
 
     @overload
@@ -284,47 +485,59 @@ class Typed(TypedBase[T]):
         """Delete the first key and return it with its value. Raise KeyError if there is none."""
         while True:
             with suppress(ConflictError):  # other callers were faster for a whole minute
-                return self.transact(lambda t: run_blocking(t._pop_first()))
+                return self.transact(lambda t: t.popitem())
 
     def setdefault(self, key: str, default: T) -> T:
         """Return the key's value, after atomically setting it to `default` if it has none."""
-
-        def fill(t: TypedTransaction[T]) -> T:
-            value: T = t.get(key, NO_DEFAULT)
-            if value is not NO_DEFAULT:
-                return value
-            t[key] = default
-            return t.get(key, default)  # a copy, like every read
-
-        return self.transact(fill)
+        return self.transact(lambda t: t.setdefault(key, default))
 
     def update(
         self, other: SupportsKeysAndGetItem[str, T] | Iterable[tuple[str, T]] = (), /, **more: T
     ) -> None:
-        """Set keys as `dict.update` does. If a pair fails, those before it stay written.
+        """Set keys as `dict.update` does, in batches. If a pair fails, those before it are written.
 
-        A mapping, list or tuple, or the `items()` of a dict, is written in batches. Other iterables
-        may read what they have yielded, so they get one write for each pair.
+        If the iterable uses the view or its store in this thread, the pairs that it has yielded are
+        written first. So it sees them, but makes the batches smaller.
 
         Once a pair is written, a rejected one raises PartialWriteError, and any other failure of
         the store raises OutcomeUnknownError.
         """
-        is_batched = isinstance(other, BATCHED)
         pairs: list[tuple[str, bytes]] = []
-        with Progress("written") as progress:
+        size = 0
+        failure: Exception | None = None
+
+        def write() -> None:
+            nonlocal pairs, size, failure
+            full, pairs, size = pairs, [], 0  # first, so that they are never written twice
+            try:
+                self._write(full, progress)
+            except Exception as error:
+                failure = error  # the iterable may catch it, if its call has caused this write
+                raise
+
+        is_lazy = not isinstance(other, CONTAINERS)
+        with Progress("written") as progress, self._deferring(write, is_lazy) as may_collect:
+            encode = self._codec.encode
+            most = MAX_KEYS if may_collect else 1
             try:
                 for key, value in chain(pairs_of(other), more.items()):
-                    pairs.append(self._encode(key, value))
-                    if not is_batched or len(pairs) == MAX_KEYS:
-                        full = pairs
-                        pairs = []  # first, so that they are not written again after an error
-                        self._write(full, progress)
+                    if failure is not None:
+                        break
+                    key = self._key(key)
+                    pairs.append((key, data := encode(key, value)))
+                    size += len(data)
+                    if len(pairs) == most or size > UPDATE_BYTES:
+                        write()
+                if failure is not None:
+                    raise failure
             except Exception as error:
                 pass_interrupt(error)
-                self._write(pairs, progress)
+                write()
                 error.add_note("The pairs that came before this error may have been written.")
                 raise
-            self._write(pairs, progress)
+            finally:
+                failure = None  # its traceback refers to this frame
+            write()
 
     def _write(self, pairs: list[tuple[str, bytes]], progress: Progress) -> None:
         """Write in one batch. If that is refused, find the limit or the bad pair by halving."""
@@ -354,55 +567,42 @@ class Typed(TypedBase[T]):
 
 
 @public
-class TypedTransaction(TransactionBase[T]):
-    """A transaction on a view, from `Typed.transact` or `within`. See `Transaction`."""
+class TypedBatch(Generic[T]):
+    """A batch of a view, from `Typed.batch` or `within`. See `Batch`."""
 
-    @overload
-    def get(self, key: str, default: None = None) -> T | None: ...
-    @overload
-    def get(self, key: str, default: R) -> T | R: ...
-    def get(self, key: str, default: object = None) -> Any:
-        """Return the key's value, or `default` if the key does not exist."""
-        key = self._view._key(key)
-        return self._view._decode(key, self._transaction.get(key), default)
+    def __init__(self, view: View[T], batch: Batch) -> None:
+        self._view = view
+        self._batch = batch
 
-    def put(
-        self, key: str, value: T, *, ttl: Duration | None = None, lease: LeaseOrId | None = None
-    ) -> None:
-        """Set a key when the transaction commits.
-
-        If the transaction has read the key, stored fields that the class does not know are kept.
-        """
-        key = self._view._key(key)
-        codec = self._view._codec
-        stored = self._transaction._record.seen(key.encode()) if codec.merger else None
-        self._transaction.put(key, codec.encode(key, value, stored), ttl=ttl, lease=lease)
-
-    def delete(self, key: str) -> None:
-        """Delete a key, if it exists, when the transaction commits. This does not read the key."""
-        del self[key]
-
-    @overload
-    def pop(self, key: str) -> T: ...
-    @overload
-    def pop(self, key: str, default: R) -> T | R: ...
-    def pop(self, key: str, default: object = NO_DEFAULT) -> Any:
-        """Return the key's value, and delete the key when the transaction commits.
-
-        If the key does not exist, return `default`, or raise KeyError if none was given.
-        """
-        if (value := self.get(key, NO_DEFAULT)) is not NO_DEFAULT:
-            del self[key]
-            return value
-        if default is NO_DEFAULT:
-            raise KeyError(key)
-        return default
+    @property
+    def revision(self) -> int:
+        """The revision at which the batch was committed, or 0 if nothing was written."""
+        return self._batch.revision
 
     def __setitem__(self, key: str, value: T) -> None:
-        self.put(key, value)
+        """Add a put to the batch."""
+        key = self._view._key(key)
+        self._batch[key] = self._view._codec.encode(key, value)
 
     def __delitem__(self, key: str) -> None:
-        del self._transaction[self._view._key(key)]
+        """Add a delete to the batch. Deleting a missing key is not an error."""
+        del self._batch[self._view._key(key)]
+
+    def __len__(self) -> int:
+        """Return the number of changes in the batch, also those of other views."""
+        return len(self._batch)
+
+    def __enter__(self) -> Self:
+        self._batch.__enter__()
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self._batch.__exit__(kind, error, trace)
 
 
 @public

@@ -30,6 +30,9 @@ from dengine._model.types import Entry
 from dengine._system.backend import PORTABLE
 from dengine.errors import ClosedError, NoSpaceError, StorageError, forked, read_only
 
+cdef extern from "Python.h":
+    Py_ssize_t PyDict_GET_SIZE(object)
+
 cdef extern from "system.h" nogil:
     int sem_init(sem_t *, int, unsigned int)
     int sem_destroy(sem_t *)
@@ -74,6 +77,9 @@ cdef class Call(Waiter):
 
 cdef class LocalStore(WriteCalls):
     """Base class of Store with its key-value calls on a single in-process node."""
+
+    def __cinit__(self):
+        self._deferred = {}
 
     def __init__(self, Driver driver not None):
         """Take over a started driver, and block until the whole log is applied."""
@@ -433,7 +439,7 @@ cdef inline int find_bytes(LocalStore store, bytes key, const Item **item) excep
 
 
 cdef inline Call set_key(LocalStore store, bytes key, bytes value):
-    check_usable(store)
+    check_node(store)
     store.core.kv.hint(key, PyBytes_GET_SIZE(value))
     return run_write(store, PUT, encode_put(key, value), FOREVER)
 
@@ -479,6 +485,12 @@ cdef inline Call next_call(LocalStore store):
 
 
 cdef inline int check_usable(LocalStore store) except -1:
+    if unlikely(PyDict_GET_SIZE(store._deferred)):
+        store._write_deferred()
+    return check_node(store)
+
+
+cdef inline int check_node(LocalStore store) except -1:
     check_fork()
     if unlikely(not store.usable or store.core.failed is not None or store.core.kv.torn):
         if not store._reopen():

@@ -94,6 +94,10 @@ cdef class BaseBatch(Changes):
     cdef object if_revisions    # None: unconditional
     cdef object fence           # None: no fencing token
 
+    @property
+    def _store(self):
+        return self.calls
+
     cdef object write(self, bytes command):
         if self.if_revisions is None and self.fence is None:
             return self.calls.send(BATCH, command, None, None, self.timeout)

@@ -29,6 +29,9 @@ from dengine._model.arguments import MAX_KEYS, check_keys
 from dengine._model.outcomes import failure
 from dengine._model.types import Entry
 
+cdef extern from "Python.h":
+    Py_ssize_t PyDict_GET_SIZE(object)
+
 cdef enum:
     READS_PER_TURN = 1024       # of single keys, after which other tasks get to run
     RANGE_READS = 16            # what a range counts as
@@ -46,9 +49,11 @@ cdef class SharedCalls(WriteCalls):
     cdef uint64_t timeout_us    # default
     cdef Channel last           # the most recently used one
     cdef size_t reads           # direct ones, since the last turn of other tasks
+    cdef readonly dict _deferred        # see _api/mapping.py
 
     def __cinit__(self):
         self._attachment = Pool()
+        self._deferred = {}
 
     def _attach(self, Pool attachment not None, bint blocking, double timeout, policy):
         self._attachment = attachment
@@ -68,6 +73,8 @@ cdef class SharedCalls(WriteCalls):
     cdef Request request(self, uint8_t kind, bytes body, Result result, object argument,
                          object timeout):
         cdef Request request = Request.__new__(Request)
+        if unlikely(PyDict_GET_SIZE(self._deferred)):
+            self._write_deferred()
         self._attachment.check_usable()
         if unlikely(len(body) > MAX_COMMAND):
             raise failure("VALUE_TOO_LARGE")
@@ -96,6 +103,8 @@ cdef class SharedCalls(WriteCalls):
     @cython.final
     cdef inline NodeMemory memory(self, size_t reads):
         """Now and then, send a task to the socket or yield a greenlet. It may be polling a key."""
+        if unlikely(PyDict_GET_SIZE(self._deferred)):
+            self._write_deferred()
         self.reads += reads
         if unlikely(self.reads > READS_PER_TURN + reads):
             self.reads = 0

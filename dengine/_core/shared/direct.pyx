@@ -16,7 +16,7 @@ from dengine._core.base.native cimport load_acquire, prefetch_all
 from dengine._core.store.kv cimport (BUCKET_SLOTS, DIRECTORY_BITS, MAX_VALUES_BYTES, Bucket, Slot,
                                      hash_of)
 from dengine._core.store.published cimport PIN_SLOTS, begin_read, copy_once, end_read
-from dengine._core.store.scan cimport ENTRIES, KEYS, VALUES, after, lower_of
+from dengine._core.store.scan cimport ENTRIES, KEYS, VALUES, after, is_named_like_lock, lower_of
 from dengine._core.store.tree cimport DEPTH, FANOUT, MAX_COMMON, Node, narrow
 
 import os
@@ -53,6 +53,7 @@ ctypedef struct Walk:           # collects the items in [low, high)
     Key low
     Key high
     bint reverse
+    bint skip_locks
     size_t limit
     size_t count
     size_t visits               # nodes that it may still visit
@@ -199,7 +200,7 @@ cdef class NodeMemory:
         cdef Walk walk
         cdef list fields = []
         cdef int _
-        prefix, start, end, limit, walk.reverse = of
+        prefix, start, end, limit, walk.reverse, walk.skip_locks = of
         cdef bytes low = max(prefix, start), high = lower_of(end, after(prefix))
         walk.low = key_of(low)
         walk.high = key_of(high)
@@ -227,7 +228,7 @@ cdef class NodeMemory:
         cdef bytes bound = None
         serial, r.roots.tree, r.roots.extent = tree
         r.roots.earliest_ms = UINT64_MAX        # no lease is looked up: a pin keeps its keys
-        prefix, start, end, total, walk.reverse = of
+        prefix, start, end, total, walk.reverse, walk.skip_locks = of
         cdef bytes low = max(prefix, start), high = lower_of(end, after(prefix))
         cdef size_t remaining = SIZE_MAX if total is None else <size_t>total
         limit = min(limit, remaining, <size_t>MAX_ROWS - 1)
@@ -440,15 +441,25 @@ cdef void visit(Reading *r, uint64_t address, int above, Walk *walk) noexcept:
         end = search(r, &copy.node, walk.high)
         if copy.node.height > 0:                # that child may have keys below the bound
             end += 1
+    if walk.skip_locks and copy.node.height == 0 and end > first:
+        for i in range(<int>min(<size_t>(end - first), walk.limit - walk.count)):
+            slot = end - 1 - i if walk.reverse else first + i
+            fetch_ahead(r, <uint64_t>copy.node.item[slot], 2 * sizeof(Item))
     for i in range(end - first):
         if walk.count == walk.limit or r.failed:
             return
         slot = end - 1 - i if walk.reverse else first + i
         if copy.node.height > 0:
             visit(r, copy.child[slot], copy.node.height, walk)
-        else:
+        elif not (walk.skip_locks and is_lock(r, <uint64_t>copy.node.item[slot])):
             walk.items[walk.count] = <uint64_t>copy.node.item[slot]
             walk.count += 1
+
+
+cdef inline bint is_lock(Reading *r, uint64_t address) noexcept:
+    cdef Item item
+    cdef const char *key = fetch_item(r, &item, address)
+    return key != NULL and is_named_like_lock(key, item.key_size)
 
 
 cdef Py_ssize_t copy_rows(Reading *r, const uint64_t *items, size_t count, size_t max_bytes,
@@ -501,7 +512,8 @@ cdef void check_lease(Reading *r, uint64_t id) noexcept:
         r.now_ms = (now_us() + r.clock_offset_us) // 1000
     if r.now_ms < r.roots.earliest_ms:
         return
-    walk = Walk(Key(<const char *>&name, sizeof(name)), Key(NULL, 0), False, 1, 0, 0, &address)
+    walk = Walk(Key(<const char *>&name, sizeof(name)), Key(NULL, 0), False, False, 1, 0, 0,
+                &address)
     collect(r, r.roots.leases, &walk)
     if walk.count:
         data = fetch_item(r, &lease, address)

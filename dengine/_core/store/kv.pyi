@@ -37,6 +37,7 @@ class Pin:
         *,
         limit: int | None = None,
         reverse: bool = False,
+        skip_locks: bool = False,
     ) -> Scan[tuple[bytes, bytes]]:
         """Iterate over up to `limit` items in [start, end) whose keys begin with `prefix`.
 
@@ -51,6 +52,7 @@ class Pin:
         *,
         limit: int | None = None,
         reverse: bool = False,
+        skip_locks: bool = False,
         part: int = ...,
     ) -> Scan[Any]: ...
     def digest(self) -> int:

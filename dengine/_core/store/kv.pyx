@@ -369,9 +369,12 @@ cdef class Pin:
         return key, value_of(item), item.mod_revision
 
     def scan(self, bytes prefix not None=b"", bytes start not None=b"", bytes end=None, *,
-             limit=None, bint reverse=False, int part=PAIRS) -> Scan:
+             limit=None, bint reverse=False, bint skip_locks=False, int part=PAIRS) -> Scan:
         """Iterate over up to `limit` items in [start, end) whose keys begin with `prefix`."""
-        return scan_of(self.root, prefix, start, end, limit, reverse, part)
+        cdef Scan scan = scan_of(self.root, prefix, start, end, limit, reverse, part)
+        if skip_locks:
+            scan.skip_locks()
+        return scan
 
     cpdef uint64_t digest(self) except? 0:
         """Return the store's digest at the time it was pinned. Releases the GIL."""

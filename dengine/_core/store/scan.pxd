@@ -25,8 +25,10 @@ cdef class Scan:
     cdef size_t remaining       # items left before the limit
     cdef size_t taken           # items returned
     cdef bint reverse
+    cdef bint skips_locks       # if so, `next_item` is never named like a lock's key
     cdef uint8_t part
 
+    cdef void skip_locks(self) noexcept         # from now on; they do not count for the limit
     cdef const Item *step(self) noexcept        # NULL at the end or at the limit
     cdef object convert(self, const Item *item)
 
@@ -43,3 +45,6 @@ cdef tuple row_of(const Item *item)
 cdef bytes after(bytes prefix)
 # Return the lower of two upper bounds, or None if neither is set.
 cdef bytes lower_of(bytes end, bytes other)
+# The same rule as `is_lock` in dengine/_model/names.py. It goes by the name alone, since clients
+# cannot see a key's lease.
+cdef bint is_named_like_lock(const char *key, size_t size) noexcept nogil

@@ -26,8 +26,6 @@ class Scan(Iterator[T], Generic[T]):
         """Return up to `limit` items, stopping after the one that reaches `max_bytes`."""
     def count(self, whole: bool = False) -> int:
         """Count the remaining items, or with `whole` all. Releases the GIL for a large range."""
-    def count_without_locks(self) -> int:
-        """Count the remaining keys that are not named like those of locks, ignoring the limit."""
     def size(self) -> int:
         """Return the bytes of the remaining items and their metadata, up to about 16 KiB."""
     @property

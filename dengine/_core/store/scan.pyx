@@ -1,8 +1,8 @@
 """Range scans over a pinned tree. See scan.pxd."""
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.stdint cimport SIZE_MAX, uint32_t
-from libc.string cimport memcmp, memcpy
+from libc.stdint cimport SIZE_MAX
+from libc.string cimport memcpy
 
 from dengine._core.base.native cimport prefetch_all
 from dengine._core.base.sizes cimport SMALL
@@ -17,6 +17,9 @@ cdef enum:
     COUNT_UNDER_GIL = 1 << 17           # items counted before releasing the GIL: about 0.1 ms
     KEYS_UNDER_GIL = 1 << 13            # the same, if each key is read
     ITEM_BYTES = 64                     # about what the metadata of an item takes in a response
+
+ctypedef size_t (*Counter)(Cursor *at, const Item **item, const Item *stop, bint reverse,
+                           size_t limit) noexcept nogil
 
 
 cdef Scan scan_of(Node *root, bytes prefix, bytes start, bytes end, object limit, bint reverse,
@@ -119,31 +122,16 @@ cdef class Scan:
         cdef Node *root = self.root
         cdef bint reverse = self.reverse
         cdef size_t n, remaining = self.remaining, taken = self.taken * whole
-        n = count_items(&at, &item, stop, reverse, min(remaining, <size_t>COUNT_UNDER_GIL))
+        cdef bint skips_locks = self.skips_locks
+        cdef size_t under_gil = KEYS_UNDER_GIL if skips_locks else COUNT_UNDER_GIL
+        cdef Counter counter = count_others if skips_locks else count_items
+        n = counter(&at, &item, stop, reverse, min(remaining, under_gil))
         if item != stop and n < remaining:
             tree_hold(root)                     # another thread may close this scan
             with nogil:
-                n += count_items(&at, &item, stop, reverse, remaining - n)
+                n += counter(&at, &item, stop, reverse, remaining - n)
                 tree_drop(root)
         return taken + min(n, remaining)
-
-    def count_without_locks(self) -> int:
-        """Count the remaining keys that are not named like those of locks, ignoring the limit.
-
-        Unlike `count`, this reads each key. Releases the GIL for a large range.
-        """
-        cdef Cursor at = self.at
-        cdef const Item *item = self.next_item
-        cdef const Item *stop = self.stop
-        cdef Node *root = self.root
-        cdef bint reverse = self.reverse
-        cdef size_t n = count_others(&at, &item, stop, reverse, KEYS_UNDER_GIL)
-        if item != stop:
-            tree_hold(root)                     # another thread may close this scan
-            with nogil:
-                n += count_others(&at, &item, stop, reverse, SIZE_MAX)
-                tree_drop(root)
-        return n
 
     def size(self) -> int:
         """Return the bytes of the remaining items and their metadata, up to about SMALL."""
@@ -178,6 +166,12 @@ cdef class Scan:
         with nogil:
             tree_drop(root)
 
+    cdef void skip_locks(self) noexcept:
+        self.skips_locks = True
+        while self.next_item != self.stop and is_named_like_lock(self.next_item.data,
+                                                                 self.next_item.key_size):
+            self.next_item = tree_previous(&self.at) if self.reverse else tree_next(&self.at)
+
     cdef const Item *step(self) noexcept:
         cdef const Item *item = self.next_item
         if item == self.stop or self.remaining == 0:
@@ -187,6 +181,8 @@ cdef class Scan:
         self.last = item
         prefetch_ahead(self, AHEAD)
         self.next_item = tree_previous(&self.at) if self.reverse else tree_next(&self.at)
+        if self.skips_locks:
+            self.skip_locks()
         return item
 
     cdef object convert(self, const Item *item):
@@ -233,29 +229,30 @@ cdef size_t count_items(Cursor *at, const Item **item, const Item *stop, bint re
 
 
 cdef size_t count_others(Cursor *at, const Item **item, const Item *stop, bint reverse,
-                         size_t steps) noexcept nogil:
-    """Pass up to `steps` items before `stop`, and count those that are not named like a lock."""
+                         size_t limit) noexcept nogil:
+    """Count up to `limit` items before `stop` that are not named like a lock. Reads each key."""
     cdef size_t n = 0
     cdef const Node *leaf = NULL
     cdef int slot
-    while item[0] != stop and steps:
+    while item[0] != stop and n < limit:
         if leaf != at.node[at.depth - 1]:
             leaf = at.node[at.depth - 1]
             for slot in range(leaf.count):
                 prefetch_all(leaf.item[slot], sizeof(Item))
-        n += not is_named_like_lock(item[0])
-        steps -= 1
+        n += not is_named_like_lock(item[0].data, item[0].key_size)
         item[0] = tree_previous(at) if reverse else tree_next(at)
     return n
 
 
-cdef inline bint is_named_like_lock(const Item *item) noexcept nogil:
-    """The same as `is_lock` in dengine/_api/typed/_base.py, which cannot see the lease."""
-    cdef uint32_t i
-    if item.key_size < <uint32_t>LOCK_SUFFIX_BYTES or memcmp(
-            item.data + item.key_size - LOCK_SUFFIX_BYTES, LOCK_SEPARATOR, LOCK_SEPARATOR_BYTES):
+cdef bint is_named_like_lock(const char *key, size_t size) noexcept nogil:
+    cdef size_t i
+    if size < <size_t>LOCK_SUFFIX_BYTES:
         return False
-    for i in range(item.key_size - LOCK_ID_DIGITS, item.key_size):
-        if not (c'0' <= item.data[i] <= c'9' or c'a' <= item.data[i] <= c'f'):
+    # Some versions of memcmp run past the end of a key that another process changes meanwhile.
+    for i in range(<size_t>LOCK_SEPARATOR_BYTES):
+        if key[size - LOCK_SUFFIX_BYTES + i] != LOCK_SEPARATOR[i]:
+            return False
+    for i in range(size - LOCK_ID_DIGITS, size):
+        if not (c'0' <= key[i] <= c'9' or c'a' <= key[i] <= c'f'):
             return False
     return True

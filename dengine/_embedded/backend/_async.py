@@ -14,8 +14,6 @@ from dengine._api.backend._async import AsyncBackend
 from dengine._api.blocking import resolve
 from dengine._api.interfaces import AsyncBatch, AsyncWatch
 from dengine._core.calls import writes
-from dengine._embedded.ranges import Range
-from dengine._model.arguments import RangeArguments
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS, Bytes, Consistency, Item
 
 if TYPE_CHECKING:
@@ -48,10 +46,6 @@ class AsyncCoreBackend(AsyncBackend):
             return self._commit(writes.clear(prefix, start, end, count), timeout)
 
         return self._run(dengine._api.deletions.delete_in_chunks(delete, limit))
-
-    async def _count_without_locks(self, of: RangeArguments) -> int:
-        scan = Range(*of).scan(await self._pin())
-        return await resolve(scan.count_without_locks())
 
     def _take(self, key: bytes) -> Awaitable[bytes | None]:
         def watch(revision: int) -> AsyncWatch:

@@ -10,8 +10,6 @@ from dengine._api.backend import Writes
 from dengine._api.backend._sync import Backend
 from dengine._api.interfaces import Batch, Watch
 from dengine._core.calls import writes
-from dengine._embedded.ranges import Range
-from dengine._model.arguments import RangeArguments
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS, Bytes, Consistency, Item
 
 if TYPE_CHECKING:
@@ -44,10 +42,6 @@ class CoreBackend(Backend):
             return self._commit(writes.clear(prefix, start, end, count), timeout)
 
         return self._run(dengine._api.deletions.delete_in_chunks(delete, limit))
-
-    def _count_without_locks(self, of: RangeArguments) -> int:
-        scan = Range(*of).scan(self._pin())
-        return scan.count_without_locks()
 
     def _take(self, key: bytes) -> bytes | None:
         def watch(revision: int) -> Watch:

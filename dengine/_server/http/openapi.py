@@ -221,7 +221,7 @@ PARAMETERS: dict[str, tuple[Spec, str]] = {
     "reverse": (FLAG, "Return the keys in descending order."),
     "keys": (FLAG, "Return only the keys, without values."),
     "count": (FLAG, "Return only the number of keys."),
-    "skip_locks": (FLAG, "With `count`, and without `limit`: leave out the keys of locks."),
+    "skip_locks": (FLAG, "Leave out the keys of locks."),
     "export": (FLAG, "Stream each key with its remaining `ttl`, and omit the keys of locks."),
     "since": (
         NUMBER,

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator
-from functools import partial
 from typing import TYPE_CHECKING, cast
 
 import msgspec
@@ -54,7 +53,7 @@ class RangeQuery(msgspec.Struct, frozen=True):
     reverse: bool
     keys: bool  # omit the values
     count: bool
-    skip_locks: bool  # in the count
+    skip_locks: bool
     export: bool
     lines: bool
     consistency: Consistency | None  # None for the node's default
@@ -65,7 +64,10 @@ async def get_range(engine: EngineBase, request: Request) -> Response | Problem:
 
     def scan_of(pin: Pin) -> Scan[object]:
         part = KEYS if query.keys or query.count else PAIRS
-        return pin.scan(prefix, start, end, limit=query.limit, reverse=query.reverse, part=part)
+        limit, reverse, skip_locks = query.limit, query.reverse, query.skip_locks
+        return pin.scan(
+            prefix, start, end, limit=limit, reverse=reverse, skip_locks=skip_locks, part=part
+        )
 
     try:
         query = parse_query(request)
@@ -155,10 +157,9 @@ def summary(scan: Scan[object], revision: int) -> bytes:
 
 
 async def count_response(query: RangeQuery, pin: Pin) -> bytes:
-    of = Range(query.prefix, query.start, query.end, query.limit)
-    count = of.scan(pin).count_without_locks if query.skip_locks else partial(of.count, pin)
+    of = Range(query.prefix, query.start, query.end, query.limit, skip_locks=query.skip_locks)
     is_large = len(pin) > (THREADED_COUNT // 10 if query.skip_locks else THREADED_COUNT)
-    number = await asyncio.to_thread(count) if is_large else count()
+    number = await asyncio.to_thread(of.count, pin) if is_large else of.count(pin)
     if number > incidents.COSTLY_KEYS:
         incidents.note_costly(number, "keys counted")
     return msgspec.json.encode({"count": number, "revision": pin.revision})
@@ -199,8 +200,6 @@ def parse_query(request: Request) -> RangeQuery:
     if keys and count:
         raise RequestError("keys=1 and count=1 cannot be combined")
     skip_locks = "skip_locks" in fields and flag("skip_locks", fields)
-    if skip_locks and (not count or "limit" in fields):
-        raise RequestError("skip_locks=1 needs count=1, and no limit")
     limit = number("limit", fields, MAX_PAGE_ITEMS if not (lines or count) else 10**18)
     if lines and not export and (limit or 0) <= MAX_PAGE_ITEMS:  # a page would do as well
         lines = prefers(accept.encode("latin-1"), LINES.encode())

@@ -191,7 +191,7 @@ class Calls:
 
     def do_count_without_locks(self, call: Call, id: int, revision: int, of: list[Any]) -> object:
         def read(pin: Pin) -> int:
-            return Range(*of).scan(pin).count_without_locks()
+            return Range(*of)._replace(skip_locks=True).count(pin)
 
         size = partial(range_size, of=of, part=Part.KEYS, limit=MAX_PAGE_ITEMS)
         return self.read_pin(call, id, revision, read, size)

@@ -40,9 +40,9 @@ class SharedBackend(SharedHandle, StoreCalls, CoreBackend):
     def _scan(
         self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
     ) -> Page:
-        prefix, start, end, limit, reverse = of
+        prefix, start, end, limit, reverse, skip_locks = of
         size = PAGE_ITEMS if limit is None else limit
-        one_more = (prefix, start, end, size + 1, reverse)  # shows whether another page follows
+        one_more = prefix, start, end, size + 1, reverse, skip_locks  # shows if a page follows
         if size and (found := self._direct_range(one_more, Part.PAIRS, consistency, timeout)):
             rows, revision = found
             bound = None
@@ -52,8 +52,8 @@ class SharedBackend(SharedHandle, StoreCalls, CoreBackend):
             return self._finished(Page(rows[:size], revision, bound))
         return self._call(
             "scan",
-            of,
-            convert=dengine._shared.messages.page_of,
+            of[:5],
+            convert=lambda message: dengine._shared.messages.page_of(message, skip_locks),
             consistency=consistency,
             timeout=timeout,
         )

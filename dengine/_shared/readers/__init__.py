@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from itertools import starmap
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from dengine import _later as later
-from dengine._api.transact import Bounds, KeyValue
-from dengine._core.store.scan import Part
+from dengine._model.arguments import RangeArguments
 from dengine._shared.handshake import OPTIONAL_PIN
 from dengine._shared.pins import BaseRemotePin
 
@@ -38,6 +35,10 @@ class LazyReader(Generic[P]):
         # Revision and pin. Of concurrent first reads, the one that ended first counts.
         self._first: list[tuple[int, P | None]] = []
 
+    @property
+    def revision(self) -> int:
+        return self._first[0][0] if self._first else 0
+
     def _read_directly(self, key: bytes) -> Found | None:
         if self._first:
             return self._calls._direct_read(key, True)
@@ -47,17 +48,15 @@ class LazyReader(Generic[P]):
             self._first.append((revision, None))
         return found
 
-    def _range_directly(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue] | None:
+    def _range_directly(self, of: RangeArguments, part: int) -> list[Any] | None:
         if self._first or self._optimistic:
             policy = "eventual" if self._first else "linearizable"
-            if found := self._calls._direct_range(
-                (*bounds, limit, False), Part.ENTRIES, policy, self._timeout
-            ):
+            if found := self._calls._direct_range(of, part, policy, self._timeout):
                 rows, revision = found
                 self._first.append((revision, None))
                 first, _ = self._first[0]
                 if revision == first:
-                    return starmap(KeyValue, rows)
+                    return rows
         return None
 
     def _new_pin(self) -> P | None:

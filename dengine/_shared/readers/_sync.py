@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from typing import Any
 
-from dengine._api.transact import Bounds, KeyValue, Read
+from dengine._api.transact import Read
+from dengine._core.calls import writes
 from dengine._core.shared.calls import StoreCalls
+from dengine._core.store.scan import Part
 from dengine._embedded.read_view import PinReader
+from dengine._model.arguments import RangeArguments
 from dengine._shared.pins import RemotePin
 from dengine._shared.readers import LazyReader
 
@@ -26,9 +29,29 @@ class SharedReader(LazyReader[RemotePin]):
             return None if value is None else (key, value, changed)
         return PinReader(self._pin()).entry(key)
 
-    def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]:
-        if (found := self._range_directly(bounds, limit)) is not None:
-            return found
+    def entries(self, keys: list[bytes]) -> list[Read | None]:
+        if self._calls._attachment.node.is_mapped:
+            return [self.entry(key) for key in keys]
+        pinned = self._pinned()
+        read = writes.txn((), [{"entry": {"key": key}} for key in keys], ())
+        outcome = self._calls._commit(read, self._timeout)
+        found: list[Any] = outcome.results or []
+        return [
+            entry and (key, entry.value, entry.mod_revision)
+            if self._is_unchanged(entry.mod_revision if entry else 0, outcome.revision)
+            else pinned.entry(key)
+            for key, entry in zip(keys, found, strict=True)
+        ]
+
+    def range(self, of: RangeArguments) -> list[Read]:
+        found = self._range_directly(of, Part.ENTRIES)
+        return (self._pinned()).range(of) if found is None else found
+
+    def keys(self, of: RangeArguments) -> tuple[list[bytes], int]:
+        found = self._range_directly(of, Part.KEYS)
+        return (self._pinned()).keys(of) if found is None else (found, self.revision)
+
+    def _pinned(self) -> PinReader:
         if (pin := self._new_pin()) is not None:
             self._keep(pin, (pin.take("linearizable")).revision)
-        return PinReader(self._pin()).range(bounds, limit)
+        return PinReader(self._pin())

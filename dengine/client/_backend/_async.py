@@ -24,6 +24,7 @@ from dengine.client._commands.watch import AsyncConnect, WatchState
 from dengine.client._response import TRANSACTION_LIMITS
 
 if TYPE_CHECKING:
+    from dengine._api.transact import Read
     from dengine._machines.base import Machine
 
 OPEN_WATCH_S = 2.0  # for `pop`, which can do without the watch
@@ -124,8 +125,11 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
         check_consistency(consistency)
         if not names:
             return []
+        return await self._read_many(txn.get_many(names, consistency), timeout)
+
+    async def _read_many(self, request: Request[T], timeout: float | None) -> T:
         try:
-            return await self._request(txn.get_many(names, consistency), timeout)
+            return await self._request(request, timeout)
         except errors.TooLargeError as error:
             if error.cause == TRANSACTION_LIMITS:
                 raise values_too_large() from None
@@ -138,20 +142,26 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
         consistency: Consistency | None,
         timeout: float | None,
     ) -> AsyncRangeIterator[Any]:
-        return self._stream(ranges.STREAMS[part](ranges.bounds_of(of, consistency)), timeout)
+        request = ranges.rows(part, selected := ranges.bounds_of(of, consistency), ranges.Rows)
+        if selected.skip_locks:
+            request.fallback = lambda: dengine.client._commands.older_nodes.rows(part, selected)
+        return self._stream(request, timeout)
 
     def _count(
         self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
     ) -> Awaitable[int]:
-        return self._request(ranges.count(ranges.bounds_of(of, consistency)), timeout)
-
-    def _count_without_locks(self, of: RangeArguments) -> Awaitable[int]:
-        return self._request(ranges.count(ranges.bounds_of(of, None), "&skip_locks=1"), None)
+        request = ranges.count(selected := ranges.bounds_of(of, consistency))
+        if selected.skip_locks:
+            request.fallback = lambda: dengine.client._commands.older_nodes.count(selected)
+        return self._request(request, timeout)
 
     def _scan(
         self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
     ) -> Awaitable[Page]:
-        return self._request(ranges.page(ranges.bounds_of(of, consistency)), timeout)
+        request = ranges.page(selected := ranges.bounds_of(of, consistency))
+        if selected.skip_locks:
+            request.fallback = lambda: dengine.client._commands.older_nodes.page(selected)
+        return self._request(request, timeout)
 
     async def _reader(
         self, timeout: float | None
@@ -234,14 +244,26 @@ class AsyncClientReader:
     def __init__(self, client: AsyncHttpBackend, timeout: float | None) -> None:
         self._client = client
         self._timeout = timeout
+        self.revision = 0
 
-    async def entry(self, key: bytes) -> dengine._api.transact.Read | None:
+    async def entry(self, key: bytes) -> Read | None:
         found = await self._client._entry(key, "linearizable", self._timeout)
-        return None if found is None else (key, found.value, found.mod_revision)
+        if found is None:
+            return None
+        self.revision = max(self.revision, found.revision)
+        return key, found.value, found.mod_revision
 
-    async def range(
-        self, bounds: dengine._api.transact.Bounds, limit: int | None
-    ) -> list[dengine._api.transact.KeyValue]:
-        selected = ranges.bounds(*bounds, limit, False, "linearizable")
-        entries, _ = await self._client._read_all(ranges.entries(selected), self._timeout)
-        return entries
+    async def entries(self, keys: list[bytes]) -> list[Read | None]:
+        found, revision = await self._client._read_many(txn.entries(keys), self._timeout)
+        self.revision = max(self.revision, revision)
+        return found
+
+    async def range(self, of: RangeArguments) -> list[Read]:
+        request = ranges.entries(ranges.bounds_of(of, "linearizable"))
+        found, revision = await self._client._read_all(request, self._timeout)
+        self.revision = max(self.revision, revision)
+        return found
+
+    async def keys(self, of: RangeArguments) -> tuple[list[bytes], int]:
+        request = ranges.keys(ranges.bounds_of(of, "linearizable"))
+        return await self._client._read_all(request, self._timeout)

@@ -59,11 +59,13 @@ class Changes(BaseBatch):
 
     def __init__(
         self,
+        store: object,
         send: Callable[[Request[Outcome]], Outcome | Awaitable[Outcome]],
         limits: Callable[[], Any],
         if_revisions: Mapping[Bytes, int] | None,
         fence: Fence | None,
     ) -> None:
+        self._store = store
         self._request = send
         self._get_limits = limits
         self._revision = 0

@@ -53,6 +53,8 @@ class Request(Generic[T]):
     refresh_deadline: Callable[..., Generator[Any, None, None]] | None = None
     may_renew = True  # it may get another deadline
     unknown_since: float | None = None  # when it was sent in a group, if that may have applied it
+    # Makes the request to send instead if a node rejects this one, as one of release 0.10 does.
+    fallback: Callable[[], Request[T]] | None = None
 
     def __init__(
         self,

@@ -37,6 +37,7 @@ class Page(msgspec.Struct):
 
 class Reads(msgspec.Struct):
     results: list[Row | None]
+    revision: int = 0
 
 
 class Key(msgspec.Struct, gc=False):

@@ -22,6 +22,7 @@ from dengine.client._connection import (
 )
 
 if TYPE_CHECKING:
+    from dengine._api.transact import Read
     from dengine.client._commands.messages import Row
 
 T = TypeVar("T")
@@ -36,6 +37,7 @@ class Bounds(NamedTuple):
     end: bytes
     limit: int | None
     reverse: bool
+    skip_locks: bool
     consistency: Consistency | None
 
     @property
@@ -45,7 +47,7 @@ class Bounds(NamedTuple):
 
     def path(self, more: str = "") -> str:
         """Return the request path. `more` adds query parameters, such as &count=1."""
-        prefix, start, end, limit, reverse, consistency = self
+        prefix, start, end, limit, reverse, skip_locks, consistency = self
         if (start or end) and is_empty_range(prefix, start, end):  # a node would reject them
             prefix = b""
             start = end = b"-"
@@ -56,6 +58,7 @@ class Bounds(NamedTuple):
                 f"&end={escaped(end)}" if end else "",
                 "" if limit is None else f"&limit={limit}",
                 "&reverse=1" if reverse else "",
+                "&skip_locks=1" if skip_locks else "",
                 f"&consistency={consistency}" if consistency else "",
                 more,
             )
@@ -96,39 +99,26 @@ def page(selected: Bounds) -> Request[Page]:
     return selected.request(_page)
 
 
-def count(selected: Bounds, more: str = "") -> Request[int]:
-    return selected.request(member("count", int), f"&count=1{more}")
+def count(selected: Bounds) -> Request[int]:
+    return selected.request(member("count", int), "&count=1")
 
 
 def items(selected: Bounds) -> Request[Rows[Pair]]:
-    return _rows(selected, "", _pairs)
+    return rows("items", selected, Rows)
 
 
 def keys(selected: Bounds) -> Request[Rows[bytes]]:
-    return _rows(selected, "&keys=1", lambda rows: [r.key_base64 or r.key.encode() for r in rows])
+    return rows("keys", selected, Rows)
 
 
-def values(selected: Bounds) -> Request[Rows[bytes]]:
-    return _rows(selected, "", lambda rows: [r.value_base64 or r.value.encode() for r in rows])
+def entries(selected: Bounds) -> Request[Rows[Read]]:
+    return rows("entries", selected, Rows)
 
 
-def entries(selected: Bounds) -> Request[Rows[dengine._api.transact.KeyValue]]:
-    def convert(rows: list[Row]) -> list[dengine._api.transact.KeyValue]:
-        pairs = zip(_pairs(rows), rows, strict=True)
-        return [dengine._api.transact.KeyValue(*pair, int(row.revision)) for pair, row in pairs]
-
-    return _rows(selected, "", convert)
-
-
-STREAMS: dict[str, Callable[[Bounds], Request[Rows[Any]]]] = {
-    "items": items,
-    "keys": keys,
-    "values": values,
-}
-
-
-def _rows(selected: Bounds, more: str, convert: Callable[[list[Row]], list[T]]) -> Request[Rows[T]]:
-    return selected.request(partial(Rows, convert), more, streamed=True)
+def rows(part: str, selected: Bounds, decoder: Callable[..., Rows[Any]]) -> Request[Rows[Any]]:
+    """Return a streamed read. `decoder` takes the arguments of Rows."""
+    more = "&keys=1" if part == "keys" else ""
+    return selected.request(partial(decoder, CONVERTERS[part]), more, streamed=True)
 
 
 # ------------------------------------------------------------------------------------ responses
@@ -145,6 +135,21 @@ def _page(response: Response) -> Page:
 
 def _pairs(rows: list[Row]) -> list[Pair]:
     return [(r.key_base64 or r.key.encode(), r.value_base64 or r.value.encode()) for r in rows]
+
+
+def _entries(rows: list[Row]) -> list[Read]:
+    return [
+        (r.key_base64 or r.key.encode(), r.value_base64 or r.value.encode(), int(r.revision))
+        for r in rows
+    ]
+
+
+CONVERTERS: dict[str, Callable[[list[Row]], list[Any]]] = {
+    "items": _pairs,
+    "keys": lambda rows: [r.key_base64 or r.key.encode() for r in rows],
+    "values": lambda rows: [r.value_base64 or r.value.encode() for r in rows],
+    "entries": _entries,
+}
 
 
 def bytes_in(item: Mapping[str, str], name: str) -> bytes:
@@ -210,15 +215,18 @@ class Rows(Generic[T]):
             rows = messages().decode_rows(b"".join([*self._partial, lines]))
             self._partial.clear()
             last = rows.pop() if rows[-1].key is None and not rows[-1].key_base64 else None
-            self._items.extend(self._convert(rows))
-            if rows:
-                self.has_items = True
+            self._add(rows)
             if last is not None and last.code is not None:  # the node no longer keeps this revision
                 self._refusal = str(last.detail or last.code).partition(". ")[0]
             elif last is not None:
                 self.revision = int(last.revision)
                 self._complete = True
         self._partial.append(rest)
+
+    def _add(self, rows: list[Row]) -> None:
+        self._items.extend(self._convert(rows))
+        if rows:
+            self.has_items = True
 
     def fail(self, why: str, advice: str = "read it again") -> errors.UnavailableError:
         self.close()

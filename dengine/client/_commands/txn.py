@@ -9,7 +9,7 @@ import json
 import re
 from binascii import b2a_base64
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import dengine
 from dengine._model.arguments import (
@@ -28,6 +28,9 @@ from dengine.client._commands.kv import Request, idempotency_header
 from dengine.client._commands.ranges import bytes_in, messages
 from dengine.client._connection import Response
 from dengine.errors import ConflictError, RequestError
+
+if TYPE_CHECKING:
+    from dengine._api.transact import Read
 
 T = TypeVar("T")
 READS = {"get", "entry", "items", "keys", "count", "txn"}  # the last if its branches are
@@ -91,8 +94,27 @@ def get_many(keys: list[bytes], consistency: Consistency) -> Request[list[bytes 
             raise ValueError("the response has another number of results")
         return [row and (row.value_base64 or row.value.encode()) for row in rows]
 
+    return read_keys(keys, values, consistency)
+
+
+def entries(keys: list[bytes]) -> Request[tuple[list[Read | None], int]]:
+    """The same for a transaction. The result also has the revision at which they were read."""
+
+    def result(response: Response) -> tuple[list[Read | None], int]:
+        found = messages().decode_reads(response.body)
+        return [
+            row and (key, row.value_base64 or row.value.encode(), int(row.revision))
+            for key, row in zip(keys, found.results, strict=True)
+        ], found.revision
+
+    return read_keys(keys, result, "linearizable")
+
+
+def read_keys(
+    keys: list[bytes], result: Callable[[Response], T], consistency: Consistency
+) -> Request[T]:
     reads = [{"get": {"key": k.decode()} if k.isascii() else field("key", k)} for k in keys]
-    read = post(messages().encode({"then": reads}), values, needs_results=False, reads_only=True)
+    read = post(messages().encode({"then": reads}), result, needs_results=False, reads_only=True)
     if consistency != "linearizable":
         read.path += "?consistency=" + consistency
         read.is_eventual = consistency == "eventual"

@@ -12,10 +12,9 @@ import random
 from bisect import bisect_left
 from collections.abc import Callable, Generator
 from itertools import pairwise
-from typing import Any
+from typing import Any, NamedTuple
 
 from dengine._api.locks import Name
-from dengine._api.transact import KeyValue
 from dengine._core.base.interfaces import Status
 from dengine._embedded.read_view import PinReader
 from dengine.errors import CompactedError, LeaseLostError
@@ -32,6 +31,12 @@ PAUSE_CHANCE = 0.03  # that a holder pauses before a write
 ABANDON_CHANCE = 0.02  # that a holder leaves its lease to expire
 LINEARIZABLE = 0
 Wait = Generator[int, None, Any]  # yields delays in microseconds
+
+
+class KeyValue(NamedTuple):
+    key: bytes
+    value: bytes
+    revision: int
 
 
 class Lock:
@@ -217,7 +222,7 @@ class Contender:
             if read.status <= MISSING and here.alive and here.life == self.node_life:
                 pin = here.driver.core.kv.pin()
                 self.seen = pin.revision
-                return [*PinReader(pin).range((self.lock.name.waiters, b"", b""), None)]
+                return [KeyValue(*each) for each in PinReader(pin).range(self.lock.name.range)]
             yield from self._renew()
 
     def _wait_for(self, ahead: KeyValue) -> Wait:
