@@ -11,10 +11,11 @@ import os
 import threading
 import weakref
 from abc import abstractmethod
-from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from collections import Counter
+from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Mapping, ValuesView
 from contextlib import suppress
 from inspect import isawaitable, iscoroutine, iscoroutinefunction
-from typing import TYPE_CHECKING, Self, TypeVar, overload
+from typing import TYPE_CHECKING, NamedTuple, Self, TypeVar, overload
 
 from dengine import _later as later
 from dengine import errors
@@ -23,7 +24,7 @@ from dengine._api.feeds import IDLE_CHECK_S, Feed, Source, State
 from dengine._api.interfaces import Watch
 from dengine._api.sets import TextSet
 from dengine._model.arguments import check_consistency
-from dengine._model.types import Change, Consistency, Event, public
+from dengine._model.types import PAGE_ITEMS, Change, Consistency, Event, public
 from dengine._system.clock import monotonic
 from dengine._system.reasons import traceback_of
 from dengine._system.threads import start_thread
@@ -41,7 +42,18 @@ NOT_AWAITED = (
 )
 CLOSED = "the mirror is closed"
 T = TypeVar("T")
+Misfits = dict[bytes, errors.DecodeError]  # the keys whose stored values do not fit their type
 log = later.Logger("dengine.mirror")
+
+
+class Checked(NamedTuple):
+    """What a typed view passes as `on_change`. The mirror then ignores values that fail `check`."""
+
+    check: Callable[[bytes, bytes], errors.DecodeError | None]  # takes a key and its value
+    on_change: Callable[[Event], object] | None
+
+    def __call__(self, event: Event) -> object:
+        return self.on_change and self.on_change(event)
 
 
 class Keys(TextSet[bytes], KeysView[bytes]):
@@ -85,8 +97,12 @@ class BaseMirror(Mapping[bytes, bytes]):
         """The latest reason why the mirror is stale, or None. It keeps trying by itself."""
         self._feed = feed
         self._is_eventual = consistency == "eventual"
-        self._on_change = on_change
-        self._items: dict[bytes, bytes] = {}
+        checked = on_change if isinstance(on_change, Checked) else None
+        self._check_value = checked.check if checked else None
+        self._on_change = checked.on_change if checked else on_change
+        self._items: dict[bytes, bytes] = {}  # a misfit has its last good value here, or none
+        self._misfits: Misfits = {}
+        self._misfit: errors.DecodeError | None = None  # the oldest one, for reads without the lock
         self._generation = 0
         self._lock = threading.RLock()  # a signal handler may read in the middle of a read
         self._error: errors.Error | None = errors.ClosedError(
@@ -169,7 +185,12 @@ class BaseMirror(Mapping[bytes, bytes]):
     async def _begin(self) -> None:
         feed = self._feed
         state = resolve(feed.source.read("eventual")) if self._is_eventual else feed.load()
-        self._items, self.revision, self._generation = await state
+        found = await state
+        try:
+            self._replace(found, await self._misfits_in(found))
+        except BaseException:
+            await feed.end_watch()
+            raise
         self.stale = self._is_eventual
         self._error = None
 
@@ -186,7 +207,35 @@ class BaseMirror(Mapping[bytes, bytes]):
             self.revision = revision
         self._notify()
 
-    def _process(self, found: Event | State | Exception) -> object:
+    async def _misfits_in(self, found: Event | State | Exception) -> Misfits:
+        """Check the new values, and log the keys that have only now stopped to fit."""
+        if self._check_value is None or isinstance(found, Exception):
+            return {}
+        pairs: Iterable[tuple[bytes, bytes | None]]
+        if isinstance(found, State):
+            pairs = found.items.items()
+        else:
+            pairs = ((change.key, change.value) for change in found.changes)
+        misfits = {}
+        for count, (key, value) in enumerate(pairs, 1):
+            if value is not None and (error := self._check_value(key, value)):
+                misfits[key] = error
+            if count % PAGE_ITEMS == 0:  # other tasks run between pages
+                await resolve(self._feed.sleep(0))
+        log_misfits(error for key, error in misfits.items() if key not in self._misfits)
+        return misfits
+
+    def _discard(self, key: bytes, value: bytes, error: errors.DecodeError) -> None:
+        """Drop a value that fitted when it arrived, such as a time that must be in the future."""
+        with self._lock:
+            if self._items.get(key) is not value:
+                return
+            del self._items[key]
+            self._misfits.setdefault(key, error)
+            self._misfit = next(iter(self._misfits.values()))
+        log_misfits([error])
+
+    def _process(self, found: Event | State | Exception, misfits: Misfits) -> object:
         """Process what the feed produced, and return the result of `on_change`, if it ran."""
         if isinstance(found, Exception):
             if type(found) is not type(self.error):
@@ -196,10 +245,10 @@ class BaseMirror(Mapping[bytes, bytes]):
         if self.error is not None:
             log.info("a mirror is being updated again")
         if isinstance(found, State):
-            return self._resync(found)
+            return self._resync(found, misfits)
         self.stale, self.error = False, None
         if found.changes:
-            return self._apply(found)
+            return self._apply(found, misfits)
         self._advance(found.revision)
         return None
 
@@ -214,7 +263,8 @@ class BaseMirror(Mapping[bytes, bytes]):
         asked: tuple[int, ...] = ()  # the revisions in the last request and its response
         while self._error is None:
             with self._lock:
-                current, count = self.revision, len(self._items)
+                current = self.revision
+                count = len(self._items) + sum(key not in self._items for key in self._misfits)
                 is_comparable = self._generation == self._feed.source.generation()
             if current >= revision and is_comparable:
                 break
@@ -233,36 +283,52 @@ class BaseMirror(Mapping[bytes, bytes]):
                 )
         self._check()
 
-    def _apply(self, event: Event) -> object:
+    def _apply(self, event: Event, misfits: Misfits) -> object:
         """Apply an event, then call `on_change`."""
         changes = []
         with self._lock:
             # `wait` may have moved past changes that cancel out.
             items = self._items if event.revision > self.revision else {}
             for change in event.changes:
-                changes.append(change._replace(previous=items.get(change.key)))
+                if change.key in misfits:
+                    continue
+                previous = items.get(change.key)
+                if self._misfits.pop(change.key, None) and previous is change.value is None:
+                    continue  # it was missing already
+                changes.append(change._replace(previous=previous))
                 if change.value is None:
                     items.pop(change.key, None)
                 else:
                     items[change.key] = change.value
+            self._misfits |= misfits
+            self._misfit = next(iter(self._misfits.values()), None)
             self.revision = max(self.revision, event.revision)
         self._notify()
         return self._call_on_change(event.revision, changes)
 
-    def _resync(self, state: State) -> object:
+    def _resync(self, state: State, misfits: Misfits) -> object:
         """Replace the contents after a gap. Changes that cancelled out are not reported."""
-        items, revision, generation = state
         before = self._items
+        self._replace(state, misfits)
+        self._notify()
+        items, revision, _ = state
         changes = [
             Change(key, items.get(key), revision, before.get(key))
             for key in {**before, **items}
             if items.get(key) != before.get(key)
         ]
-        with self._lock:
-            self._items, self.revision, self._generation = items, revision, generation
-            self.stale, self.error = False, None
-        self._notify()
         return self._call_on_change(revision, changes)
+
+    def _replace(self, state: State, misfits: Misfits) -> None:
+        with self._lock:
+            for key in misfits:
+                if key in self._items:
+                    state.items[key] = self._items[key]
+                else:
+                    del state.items[key]
+            self._items, self.revision, self._generation = state
+            self._misfits, self._misfit = misfits, next(iter(misfits.values()), None)
+            self.stale, self.error = False, None
 
     def _call_on_change(self, revision: int, changes: list[Change]) -> object:
         if self._on_change is None or not changes:
@@ -292,14 +358,14 @@ class Mirror(BaseMirror):
         on_change: Callable[[Event], object] | None,
         consistency: Consistency | None,
     ) -> None:
-        if iscoroutinefunction(on_change):
-            raise errors.RequestError(NOT_AWAITED)
         self._closed = threading.Event()
         super().__init__(feed := Feed(source, self._closed.wait), on_change, consistency)
+        if iscoroutinefunction(self._on_change):
+            raise errors.RequestError(NOT_AWAITED)
         self._change = threading.Condition()
         self._pid = os.getpid()  # after a fork by uWSGI, the thread still seems to be alive
         run_blocking(self._begin())
-        reference = weakref.ref(self) if on_change is None else lambda: self
+        reference = weakref.ref(self) if self._on_change is None else lambda: self
         self._thread = threading.Thread(
             target=lambda: run_blocking(follow(reference, feed)), daemon=True, name="dengine-mirror"
         )
@@ -358,7 +424,9 @@ async def follow(reference: Callable[[], BaseMirror | None], feed: Feed) -> None
         while (found := await feed.next()) is not None:
             if (mirror := reference()) is None or mirror._error is not None:
                 break
-            await mirror._finish_callback(mirror._process(found))
+            misfits = await mirror._misfits_in(found)
+            if mirror._error is None:
+                await mirror._finish_callback(mirror._process(found, misfits))
             if mirror._error is not None:
                 break
             del mirror
@@ -457,6 +525,13 @@ def release_cancellation(task: asyncio.Task[None]) -> None:
     if task.cancelled():
         with suppress(later.asyncio.CancelledError):
             task.result()
+
+
+def log_misfits(found: Iterable[errors.DecodeError]) -> None:
+    """Log each reason once. A message lacks the end of its key, so many may be the same."""
+    for message, count in Counter(map(str, found)).items():
+        keys = "a key" if count == 1 else f"{count} keys"
+        log.error("a mirror ignores the stored value of %s: %s", keys, message)
 
 
 def log_failed_callback(error: BaseException) -> None:

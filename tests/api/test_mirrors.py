@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import re
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -101,6 +103,52 @@ def test_mirror_that_falls_behind_reports_the_difference(tmp_path: Path) -> None
             ]
 
     run(main())
+
+
+def test_typed_mirror_keeps_good_values_when_it_reloads(tmp_path: Path, caplog) -> None:
+    async def main() -> None:
+        async with Engine.open(tmp_path / "e", overrides=SMALL) as e:
+            events, busy, resume = [], asyncio.Event(), asyncio.Event()
+
+            async def on_change(event) -> None:
+                events.append((event.values, event.deleted))
+                busy.set()
+                await resume.wait()
+
+            await e.put("n/old", "bad")
+            async with e.typed("n/", int).mirror(on_change=on_change) as mirror:
+                await e.put("n/kept", "1")
+                await busy.wait()
+                await e.update({"n/kept": "bad", "n/new": "bad", "n/good": "2"})
+                for n in range(30):
+                    last = await e.put("n/large", f"{n:10000}")
+                resume.set()
+                await mirror.wait(last)
+                assert dict(mirror) == {"kept": 1, "good": 2, "large": 29}
+                assert mirror.error.key == "n/kept"
+            assert events == [({"kept": 1}, []), ({"good": 2, "large": 29}, [])]
+
+    run(main())
+    assert re.findall("stored value of (.*?):", caplog.text) == ["a key", "2 keys"]
+
+
+def test_typed_mirror_drops_a_value_that_stops_to_fit_later(store) -> None:
+    expired = set()
+
+    @dataclass
+    class Ticket:
+        number: int
+
+        def __post_init__(self) -> None:
+            if self.number in expired:
+                raise ValueError("it has expired")
+
+    tickets = store.typed("t/", Ticket)
+    tickets.update({str(n): Ticket(n) for n in range(3)})
+    with tickets.mirror() as mirror:
+        expired |= {0, 1}
+        assert (mirror.get("1"), mirror.error.key) == (None, "t/1")
+        assert (dict(mirror.items()), [*mirror]) == ({"2": Ticket(2)}, ["2"])
 
 
 @pytest.mark.long

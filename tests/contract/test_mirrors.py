@@ -1,6 +1,7 @@
 """Mirrors, plain and typed, and the other calls that configuration and discovery need."""
 
 import os
+import re
 from dataclasses import dataclass
 
 import pytest
@@ -40,24 +41,47 @@ def test_eventual_mirror_becomes_current(db):
         assert (mirror.revision >= revision, mirror["flags/a"]) == (True, b"1")
 
 
-def test_typed_mirror_returns_copies_and_fails_only_for_a_bad_key(db):
+def test_typed_mirror_returns_copies_and_leaves_out_a_bad_key(db):
     flags, events = view_of(db), []
     flags.put("a", Flag(["ann"]))
     with flags.mirror(on_change=events.append) as mirror, db.lock("flags/a"):
         with db.batch() as batch:
             batch["flags/bad"] = "not JSON"
             batch["flags/a"] = '{"users": ["bob"]}'
+        db.delete("flags/bad")
         mirror.wait(db.put("flags/last", '{"users": []}'), SOON_S)
         mirror["a"].users.clear()
-        assert (mirror["a"], mirror.get("none")) == (Flag(["bob"]), None)
-        assert sorted(mirror.keys()) == ["a", "bad", "last"]
+        assert (mirror["a"], mirror.get("none"), mirror.error) == (Flag(["bob"]), None, None)
         assert dict(mirror.items()) == {"a": Flag(["bob"]), "last": Flag([])}
-        with pytest.raises(errors.DecodeError, match="flags/…"):
-            mirror["bad"]
-    assert (events[0].values, {**events[0].previous}) == (
-        {"a": Flag(["bob"])},
-        {"a": Flag(["ann"])},
-    )
+        eventually("on_change has run", lambda: len(events) >= 2, SOON_S)
+    assert [(each.values, each.deleted, {**each.previous}) for each in events] == [
+        ({"a": Flag(["bob"])}, [], {"a": Flag(["ann"])}),
+        ({"last": Flag([])}, [], {}),
+    ]
+
+
+def test_typed_mirror_keeps_the_last_good_value_and_names_the_key(db, caplog):
+    flags, events = view_of(db), []
+    db.put("flags/never", "not JSON")
+    flags.put("typo", Flag(["ann"]))
+    with flags.mirror(on_change=events.append) as mirror:
+        assert mirror.error.key == "flags/never"  # although nobody has read it
+        db.put("flags/typo", '{"users": "bob"}')
+        db.put("flags/typo", '{"users": "eve"}')
+        mirror.wait(db.put("other", "1"), 1.0)
+        assert (mirror["typo"], mirror.get("never", 7), mirror.stale) == (Flag(["ann"]), 7, False)
+        assert ([*mirror.keys()], [*mirror.values()]) == (["typo"], [Flag(["ann"])])
+        assert ("never" in unwrapped(mirror), len(unwrapped(mirror))) == (False, 1)
+        db.delete("flags/never")
+        mirror.wait(db.put("other", "2"), SOON_S)
+        assert (type(mirror.error), mirror.error.key) == (errors.DecodeError, "flags/typo")
+        mirror.wait(flags.put("typo", Flag(["bob"])), SOON_S)
+        assert (mirror["typo"], mirror.error) == (Flag(["bob"]), None)
+        eventually("on_change has run", lambda: events, SOON_S)
+    assert [{**each.previous} for each in events] == [{"typo": Flag(["ann"])}]
+    logged = [each.getMessage() for each in caplog.records if each.name == "dengine.mirror"]
+    assert len(logged) == 2
+    assert not re.search("never|typo|bob", " ".join(logged))
 
 
 def test_typed_entry_guards_a_write(db):

@@ -147,11 +147,18 @@ def provoke_views(search: Search, db: Any) -> None:
     search.fails("put of a table", db.typed("t/", dict[str, str]).put, "k", {MARKER: b"1"})
 
 
+def raise_again(error: Exception) -> None:
+    raise error
+
+
 def provoke_mirrors(search: Search, db: Any) -> None:
     db[KEY] = json.dumps({"other": MARKER})
     with db.typed("sessions/", Cat).mirror() as mirror:
-        search.attempt("get of a mirror", mirror.get, MARKER)
+        search.attempt("error of a mirror", raise_again, mirror.error)
         assert not [*mirror.values()]
+    with db.typed("sessions/", Cat).watch(previous=True, timeout=30) as watch:
+        del db[KEY]
+        assert not next(watch).previous
     called = threading.Event()
 
     def on_change(event: dengine.Event) -> None:

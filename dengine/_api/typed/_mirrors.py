@@ -1,17 +1,19 @@
-"""The mirrors of typed views. They keep the stored bytes, and decode a value for each read."""
+"""The mirrors of typed views. They keep bytes that fit the type, and decode them for each read."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from functools import partial
 from inspect import iscoroutinefunction
 from itertools import filterfalse
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from dengine._api.blocking import resolve
-from dengine._api.mirrors import AsyncMirror, BaseMirror, Mirror
+from dengine._api.mirrors import AsyncMirror, BaseMirror, Checked, Mirror
 from dengine._api.typed._base import TypedEvent, View, is_lock, key_error
 from dengine._model.types import Event, public
 from dengine._values.codecs import decode_error
+from dengine.errors import DecodeError
 
 T = TypeVar("T")
 
@@ -35,8 +37,8 @@ class TypedMirrorBase(Mapping[str, T]):
 
     @property
     def error(self) -> Exception | None:
-        """The latest reason why the mirror is stale, or None."""
-        return self._mirror.error
+        """Why the mirror is stale, or else the DecodeError of a key that does not fit, or None."""
+        return self._mirror.error or self._mirror._misfit
 
     def __getitem__(self, key: str) -> T:
         if (data := self._stored(key)) is None:
@@ -44,7 +46,9 @@ class TypedMirrorBase(Mapping[str, T]):
         try:
             value: T = self._view._loads(data)
         except Exception as error:
-            raise decode_error(self._view._prefix + key, error) from None
+            whole = self._view._prefix + key
+            self._mirror._discard(whole.encode(), data, decode_error(whole, error))
+            raise KeyError(key) from None
         return value
 
     def _stored(self, key: str) -> bytes | None:
@@ -69,12 +73,23 @@ class TypedMirrorBase(Mapping[str, T]):
         return dict.fromkeys(map(self._view._name, filterfalse(is_lock, self._mirror))).keys()
 
     def values(self) -> ValuesView[T]:
-        """Return a snapshot of the values. One of the wrong type is logged and left out."""
-        return self._view._readable(self._mirror.items()).values()
+        """Return a snapshot of the values."""
+        return self._decoded().values()
 
     def items(self) -> ItemsView[str, T]:
-        """Return a snapshot of the (key, value) pairs, with the same exception."""
-        return self._view._readable(self._mirror.items()).items()
+        """Return a snapshot of the (key, value) pairs."""
+        return self._decoded().items()
+
+    def _decoded(self) -> dict[str, T]:
+        found = {}
+        for key, data in self._mirror.items():
+            if not is_lock(key):
+                name = self._view._name(key)
+                try:
+                    found[name] = self._view._loads(data)
+                except Exception as error:
+                    self._mirror._discard(key, data, decode_error(self._view._prefix + name, error))
+        return found
 
     def __repr__(self) -> str:
         return f"<dengine.{type(self).__name__} {self._view._prefix!r} at revision {self.revision}>"
@@ -84,7 +99,8 @@ class TypedMirrorBase(Mapping[str, T]):
 class TypedMirror(TypedMirrorBase[T]):
     """A read-only dict that follows a typed view. Returned by `Typed.mirror`. See `Mirror`.
 
-    Every read returns a new object, and raises DecodeError only for a key of the wrong type.
+    Every read returns a new object. If a stored value does not fit the type, its key keeps the last
+    value that did, or is missing. That is logged once, and `error.key` names it until it is fixed.
     """
 
     if TYPE_CHECKING:  # see `public`
@@ -130,17 +146,23 @@ class AsyncTypedMirror(TypedMirrorBase[T]):
 
 def with_typed_events(
     view: View[T], on_change: Callable[[TypedEvent[T]], object] | None
-) -> Callable[[Event], object] | None:
-    """Adapt a callback. A value that cannot be decoded must not hide the other changes."""
+) -> Checked:
+    """Return the `on_change` for the store's mirror, which also makes it check each value."""
 
     def call(event: Event) -> object:
-        changes = [
-            c for c in event.changes if c.value is None or view._readable([(c.key, c.value)])
-        ]
-        typed = view._event(Event(event.revision, tuple(changes)))
+        typed = view._event(event)
         return on_change(typed) if on_change and typed else None
 
     async def call_async(event: Event) -> object:
         return await resolve(call(event))
 
-    return on_change and (call_async if iscoroutinefunction(on_change) else call)
+    adapted = on_change and (call_async if iscoroutinefunction(on_change) else call)
+    return Checked(partial(error_in, view), adapted)
+
+
+def error_in(view: View[Any], key: bytes, data: bytes) -> DecodeError | None:
+    try:
+        view._loads(data)
+    except Exception as error:
+        return None if is_lock(key) else decode_error(view._prefix + view._name(key), error)
+    return None
