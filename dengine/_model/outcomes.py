@@ -50,7 +50,10 @@ class Action(Enum):
 
 
 class OutcomeSpec(NamedTuple):
-    """One row of the table. Texts start in lower case and have no final full stop."""
+    """One row of the table. Texts start in lower case and have no final full stop.
+
+    Many calls share a row, so its advice names no option that some of them lack or already have.
+    """
 
     http: int  # status code
     code: str  # `code` in the problem+json body
@@ -145,19 +148,19 @@ OUTCOMES: dict[str, OutcomeSpec] = {
         data=Data.UNKNOWN,
         action=Action.RETRY,
         status="UNKNOWN",
-        python_advice="repeat it only if applying it twice is harmless, as with if_revision",
+        python_advice="repeat it only if applying it twice is harmless",
     ),
     "NO_LEADER": OutcomeSpec(
         503,
         "unavailable",
         "no leader confirmed the read before its deadline",
-        "retry, or use ?consistency=eventual to read possibly stale data from this node",
+        "retry. If this persists, `dengine status` shows which nodes are down",
         error=UnavailableError,
         data=Data.READ,
         action=Action.RETRY,
         wait_s=1,
         status="UNAVAILABLE",
-        python_advice="retry, or use consistency='eventual' to read possibly stale data",
+        python_advice="it is safe to retry",
     ),
     "HAS_STOPPED": OutcomeSpec(
         503,
@@ -436,8 +439,8 @@ OUTCOMES: dict[str, OutcomeSpec] = {
         "send a token as Authorization: Bearer TOKEN; create one with `dengine token new`",
         error=AccessError,
         headers='WWW-Authenticate: Basic realm="dengine", charset="UTF-8"\r\n',
-        python_advice="pass a token with token= or in $DENGINE_ACCESS_TOKEN; create one with"
-        " `dengine token new`",
+        python_advice="the client needs a valid token, from token= or $DENGINE_ACCESS_TOKEN; create"
+        " one with `dengine token new`",
     ),
     "FORBIDDEN": OutcomeSpec(
         403,
