@@ -19,12 +19,13 @@ from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._model.types import Decode
 from dengine._system.reasons import reason
 from dengine._system.unpatched import DATE_TYPES, datetime
-from dengine._values import losses, models, offsets
+from dengine._values import losses, models, offsets, refusals
 from dengine._values.decoders import decodable, decode_model, decoder_of, with_defaults
 from dengine._values.differences import Part, are_equal, are_same, is_reliable
 from dengine._values.records import (
     SCALARS,
     by_field,
+    declares_paths,
     encode_model,
     field_names,
     field_types,
@@ -217,8 +218,16 @@ class Method:
                 data = models.with_unset(data, unset)
         except (TypeError, OverflowError, ValueError, RecursionError) as error:
             pass_interrupt(error)
-            raise self.argument_error(reason(error)) from None
+            raise self.refusal(error, args) from None
         return data
+
+    def refusal(self, error: Exception, args: Sequence[object]) -> RequestError:
+        why = reason(error)
+        if part := refusals.unsupported_part(error, tuple(args), self.kinds, ENCODER.encode):
+            why += f" - at `${part.path}`"
+        if declares_paths(self.kinds):
+            why += " (a state machine takes a path only in a pydantic model, so declare a str)"
+        return self.argument_error(why)
 
     def round_trip(self, args: Sequence[object], to_send: bool = False) -> tuple[bytes, Any]:
         decoded = self.decode_arguments(data := self.pack(args, to_send))

@@ -79,7 +79,10 @@ def codec_of(
     try:
         copy, decode, merger = msgspec_codec(name, kind, for_result)
     except TypeError as error:
-        raise TypeError(f"{error}; codec='pickle' accepts any type") from None
+        field = dengine._values.decoders.unsupported_field(kind)
+        where = f" - at `{field}`" if field else ""
+        owner = "a cache with " if for_cache else ""
+        raise TypeError(f"{error}{where}; {owner}codec='pickle' accepts any type") from None
 
     def round_trip(value: object) -> tuple[bytes, object]:
         try:
@@ -92,7 +95,16 @@ def codec_of(
                 data, read = dengine._values.numpy_types.round_trip_numbers(kind, copy, value)
         except Exception as error:
             pass_interrupt(error)
-            raise ValueError(f"{reason(error)}; {advice(name, kind, value, for_result)}") from None
+            why = dengine._values.refusals.explain(
+                error,
+                name,
+                kind,
+                value,
+                for_cache=for_cache,
+                for_result=for_result,
+                can_store=partial(can_store, for_result),
+            )
+            raise ValueError(why) from None
         if len(data) == 1 and (for_cache or name != "json") and data.isdigit():
             data = DIGIT_PREFIXES[name] + data
         return data, read
@@ -127,21 +139,12 @@ def msgspec_codec(
     return dengine._values.round_trips.new_codec.__wrapped__(name, kind, for_result)
 
 
-def advice(failed: str, kind: object, value: object, for_result: bool) -> str:
-    """Name a codec that can store the value, after trying it."""
-    # A pickled row could not load its related rows.
-    if for_result and dengine._values.records.rows_in(value):
-        return "annotate the function with a model that holds no table class"
-    if type(value).__name__ == "ndarray":
-        with suppress(ArgumentError, ImportError):
-            npy_codec().encode("", value)
-            return "annotate it as numpy.ndarray" if for_result else "codec='npy' can store it"
-    other = "json" if failed == "msgpack" else "msgpack"
+def can_store(for_result: bool, name: str, kind: object, value: object) -> bool:
     with ignoring(Exception):
-        round_trip, _, _ = msgspec_codec(other, kind, for_result)
-        round_trip(value)
-        return f"codec={other!r} can store it"
-    with suppress(ArgumentError):
-        checked_codec("pickle", kind).encode("", value)
-        return "declare its exact type, or use codec='pickle'"
-    return "codec='pickle' cannot store it either"
+        if name in ("json", "msgpack"):
+            round_trip, _, _ = msgspec_codec(name, kind, for_result)
+            round_trip(value)
+        else:
+            checked_codec("npy" if name == "npy" else "pickle", kind).dumps(value)
+        return True
+    return False

@@ -104,18 +104,31 @@ def decode_model(
     return value
 
 
-def decode_items(module: ModuleType, kind: type, value: object) -> object:
-    """The same, but it reads `Iterable[X]` as `list[X]` if it can. No state machine may use it."""
+def decode_other(module: ModuleType, kind: type, value: object) -> object:
+    """The same, but it reads paths, and `Iterable[X]` as `list[X]`. No state machine may use it."""
+    if type(value) is str and records.is_path(kind):
+        return kind(value)
     if type(value) is list and records.is_iterable(kind):
         with ignoring(Exception):
             return list_decoder(module, get_args(kind)[0])(module.encode(value))
     return decode_model(kind, value)
 
 
+def unsupported_field(kind: object) -> str:
+    """Return the innermost field, as Class.field, whose type has no decoder, or ""."""
+    for holder in [each for each in reversed(types_in(kind)) if isinstance(each, type)]:
+        for name, hint in records.field_types(holder).items():
+            try:
+                decoder_of(msgspec.msgpack, decodable(hint))
+            except TypeError:
+                return f"{holder.__name__}.{name}"
+    return ""
+
+
 @lru_cache(CLASSES)
 def list_decoder(module: ModuleType, item: object) -> Decode:
     items = decodable(list.__class_getitem__(item))
-    return decoder_of(module, items, partial(decode_items, module))
+    return decoder_of(module, items, partial(decode_other, module))
 
 
 def decoder_of(module: ModuleType, kind: object, hook: DecodeHook = decode_model) -> Decode:

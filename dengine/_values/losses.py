@@ -6,6 +6,7 @@ These are no differences:
 - A tuple becomes a list where no type is declared.
 - NaN stays NaN.
 - The class derives the field.
+- A model has validated a field's default, or has replaced an enum by its value.
 """
 
 from __future__ import annotations
@@ -13,15 +14,18 @@ from __future__ import annotations
 import dataclasses
 import marshal
 from collections.abc import Callable, Mapping
+from enum import Enum
 from functools import cache
 from math import isfinite
 from typing import Any, get_origin
 
+from dengine._model.interrupts import ignoring
 from dengine._values import records
 from dengine._values.differences import (
     MISSING,
     Part,
     are_equal,
+    are_same,
     differences,
     hints_of,
     is_reliable,
@@ -34,8 +38,16 @@ AS_LISTS = bytes.maketrans(b"(", b"[")
 Check = Callable[[object, object], None]  # takes what was written and what was read
 
 
+class LossError(ValueError):
+    """A part of a value would not be read back equal."""
+
+    def __init__(self, message: str, part: Part) -> None:
+        super().__init__(message)
+        self.part = part
+
+
 def checker(kind: object, *, is_declared_only: bool = False) -> Check:
-    """Return a function that raises ValueError unless a value of this type was read back equal.
+    """Return a function that raises LossError unless a value of this type was read back equal.
 
     With `is_declared_only`, what has no declared type may become plain data. A secret or a private
     attribute may not, since it is never written.
@@ -48,8 +60,10 @@ def checker(kind: object, *, is_declared_only: bool = False) -> Check:
         for part in differences(root_of(written, read, kind)):
             if is_declared_only and is_undeclared(part):
                 continue
-            if not any(map(is_derived, part.lineage[1:])) and (loss := loss_in(part)):
-                raise ValueError(loss)
+            if any(map(is_derived, part.lineage[1:])) or not (loss := loss_in(part)):
+                continue
+            if not (is_enum_value(part) or any(map(is_validated_default, part.lineage[1:]))):
+                raise LossError(loss, part)
 
     return check
 
@@ -83,6 +97,40 @@ def is_derived(part: Part) -> bool:
     return (hasattr(kind, "__post_init__") or hasattr(kind, "__attrs_post_init__")) and any(
         each.name == part.key and not each.init for each in getattr(kind, "__attrs_attrs__", fields)
     )
+
+
+def is_enum_value(part: Part) -> bool:
+    """Return whether `use_enum_values` has converted a member, as it does in the initializer."""
+    written = part.written
+    return (
+        isinstance(written, Enum)
+        and type(written) in hints_of(part)
+        and are_equal(written.value, part.read)
+        and any(
+            records.is_model(kind := type(each.read)) and kind.model_config.get("use_enum_values")
+            for each in part.lineage[:-1]
+        )
+    )
+
+
+def is_validated_default(part: Part) -> bool:
+    """Return whether a part is a model's default, and was read as what its validators make of it.
+
+    pydantic does not validate a default until it has been stored and read.
+    """
+    assert part.parent is not None
+    model = part.parent.written
+    if not records.is_model(kind := type(model)) or part.key in model.model_fields_set:
+        return False
+    with ignoring(Exception):  # it is a private attribute, or a validator takes only plain data
+        fields = {name: getattr(model, name) for name in kind.model_fields}
+        default = kind.model_fields[part.key].get_default(
+            call_default_factory=True, validated_data=fields
+        )
+        # A factory's results may differ, but only a container can have been changed in place.
+        if records.members(part.written) is None or are_same(default, part.written):
+            return are_same(getattr(kind.model_validate(fields, by_name=True), part.key), part.read)
+    return False
 
 
 def loss_in(part: Part) -> str:

@@ -60,10 +60,15 @@ def model_codec(
     return dumps, lambda data: json_validator_of(kind)(data, by_name=True)
 
 
-def keeping_unset(module: ModuleType, encode: Encode, may_omit: MayOmit) -> Callable[..., bytes]:
+def keeping_unset(
+    module: ModuleType,
+    encode: Encode,
+    may_omit: MayOmit,
+    hook: Callable[..., object] = encode_model,
+) -> Callable[..., bytes]:
     """Extend `encode` to leave out unset fields of models, if the value is still read the same."""
     encode_sparse = module.Encoder(
-        enc_hook=lambda model: encode_model(model, exclude=unset_fields(model, may_omit))
+        enc_hook=lambda model: hook(model, exclude=unset_fields(model, may_omit))
     ).encode
 
     def dumps(value: object, decode: Decode) -> bytes:

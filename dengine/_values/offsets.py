@@ -9,6 +9,7 @@ and a log would replay differently.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -66,7 +67,7 @@ def packed(value: object) -> bytes:
     return pack_whole(with_offsets(value)) if may_have_offsets(value, data) else data
 
 
-def with_offsets(value: object) -> Any:
+def with_offsets(value: object, hook: Callable[..., object] = encode_model) -> Any:
     """Return a value as plain data and models, with text for each datetime that is not in UTC."""
 
     def convert(part: object) -> object:
@@ -78,7 +79,7 @@ def with_offsets(value: object) -> Any:
 
     models = filter(is_model, {*map(type, within(value))})
     try:
-        return convert(as_plain(value, DATE_TYPES["datetime"], *models))
+        return convert(as_plain(value, DATE_TYPES["datetime"], *models, hook=hook))
     except TypeError as error:  # plain data has no dict as a key
         pass_interrupt(error)
         raise ValueError(
@@ -97,5 +98,5 @@ def for_sending(arguments: Any) -> Any:
     return arguments
 
 
-def as_plain(value: object, *kept: type) -> object:
-    return msgspec.to_builtins(value, builtin_types=(*KEPT, *kept), enc_hook=encode_model)
+def as_plain(value: object, *kept: type, hook: Callable[..., object] = encode_model) -> object:
+    return msgspec.to_builtins(value, builtin_types=(*KEPT, *kept), enc_hook=hook)

@@ -249,6 +249,15 @@ def is_iterable(kind: object) -> bool:
     return get_origin(kind) in ITERABLES
 
 
+def is_path(kind: object) -> bool:
+    base = getattr(sys.modules.get("pathlib"), "PurePath", ())
+    return isinstance(kind, type) and issubclass(kind, base)
+
+
+def is_typed_dict(kind: object) -> bool:
+    return hasattr(get_origin(kind) or kind, "__required_keys__")
+
+
 def is_bounded(kind: object) -> bool:
     return isinstance(kind, TypeVar) and kind.__bound__ is not None
 
@@ -271,6 +280,25 @@ def encode_model(value: Any, **options: object) -> Any:
     refresh_rows(value)
     options = {"by_alias": False, "round_trip": True} | options
     return value.model_dump(mode="json", warnings=False, **options)
+
+
+def hook_for(kind: object, encode: Callable[..., object] = encode_model) -> Callable[..., object]:
+    """Extend an `enc_hook` to the paths that a type declares.
+
+    No state machine may use it, since a node of an older release could not run such a command.
+    """
+
+    def encode_path(value: object, **options: object) -> object:
+        return str(value) if is_path(type(value)) else encode(value, **options)
+
+    return encode_path if declares_paths(kind) else encode
+
+
+def declares_paths(kind: object) -> bool:
+    """Return whether a type has a path outside of its models, which convert their own."""
+    classes = [each for each in types_in(kind) if isinstance(each, type) and not is_model(each)]
+    hints = [kind, *(hint for each in classes for hint in field_types(each).values())]
+    return any(is_path(each) for hint in hints for each in types_in(hint, in_records=False))
 
 
 def refresh_rows(model: object) -> None:

@@ -22,18 +22,21 @@ def new_codec(name: str, kind: object, for_result: bool) -> tuple[RoundTrip, Dec
     models = tuple(filter(records.is_model, types))
     decodable = decoders.decodable(kind)
     checks = models, records.is_untyped(kind)
-    hook = partial(memoized.encode_model, *checks) if for_result else records.encode_model
-    encode = module.Encoder(enc_hook=hook).encode
-    has_iterables = any(map(records.is_iterable, types))
-    decode_other = (
-        partial(decoders.decode_items, module) if has_iterables else decoders.decode_model
+    model_hook = records.hook_for(kind)
+    hook = (
+        records.hook_for(kind, partial(memoized.encode_model, *checks))
+        if for_result
+        else model_hook
     )
+    encode = module.Encoder(enc_hook=hook).encode
+    has_others = any(map(records.is_iterable, types)) or records.declares_paths(kind)
+    decode_other = partial(decoders.decode_other, module) if has_others else decoders.decode_model
     decode = decoders.decoder_of(module, decodable, decode_other)
     if name == "json" and records.is_model(kind) and not records.is_table(kind):
         check_model = partial(memoized.check_model, *checks) if for_result else None
         encode, decode = model_codec(kind, encode, check_model)
     if for_result and models:
-        encode = partial(keeping_unset(module, encode, is_constant), decode=decode)
+        encode = partial(keeping_unset(module, encode, is_constant, model_hook), decode=decode)
     check = losses.checker(decodable)
     has_timestamps = name == "msgpack" and offsets.may_have_datetimes(kind)
     has_factories = any(map(records.default_factories, types))
@@ -42,7 +45,7 @@ def new_codec(name: str, kind: object, for_result: bool) -> tuple[RoundTrip, Dec
         data: bytes = encode(value)
         read = decode(data)  # msgspec checks types only when decoding
         if has_timestamps and offsets.has_lost_offsets(value, data, read):
-            data = encode(offsets.with_offsets(value))
+            data = encode(offsets.with_offsets(value, model_hook))
             read = decode(data)
         return data, read
 
@@ -65,4 +68,4 @@ def new_codec(name: str, kind: object, for_result: bool) -> tuple[RoundTrip, Dec
             return *memoized.keeping_unset_defaults(converting, decode), None
         return converting, decode, None
     has_fields = any(records.field_names(t) is not None or hasattr(t, "__total__") for t in types)
-    return round_trip, decode, Merger(name, encode, decode) if has_fields else None
+    return round_trip, decode, Merger(name, encode, decode, decodable) if has_fields else None

@@ -8,18 +8,19 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from decimal import Decimal
-from typing import Any, TypeVar
+from typing import Any, TypeVar, get_origin
 
 import msgspec
 
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._model.types import Decode, Encode
 from dengine._values import records
-from dengine._values.differences import Part, Place, differences
+from dengine._values.differences import Part, Place, differences, hints_of, root_of
 from dengine._values.records import SCALARS, SEQUENCES, is_model, is_record, unknown_keys
 
 # A decoded value, or a part of it, and its plain form, which these functions change.
 Pair = tuple[Any, Any]
+Steps = tuple[tuple[object, object], ...]  # nested containers, each with the key of the next
 Undeclared = TypeVar("Undeclared")  # the hint of a value whose annotation is not known
 PLAIN: dict[str, tuple[Encode, Decode]] = {
     "json": (  # a number keeps all its digits
@@ -33,10 +34,13 @@ PLAIN: dict[str, tuple[Encode, Decode]] = {
 class Merger:
     """Does that for one type and codec."""
 
-    def __init__(self, codec: str, encode: Encode, decode: Decode) -> None:
+    def __init__(
+        self, codec: str, encode: Encode, decode: Decode, kind: object = Undeclared
+    ) -> None:
         self.encode_plain, self.decode_plain = PLAIN[codec]
         self.encode = encode
         self.decode = decode
+        self.kind = kind
 
     def is_complete(self, stored: bytes, value: object) -> bool:
         """Return True if the value that was decoded from `stored` has all of it. This is quick."""
@@ -50,7 +54,7 @@ class Merger:
         """Return, as Class.field, what is lost when `stored` is decoded."""
         if self.is_complete(stored, value := self.decode(stored)):
             return set()
-        drop_pruned(pair := (value, self.decode_plain(stored)))
+        drop_pruned(pair := (value, self.decode_plain(stored)), self.kind)
         self.drop_consumed(pair)
         return {f"{type(holder).__name__}.{key}" for (holder, _), key in unknown_in(pair)}
 
@@ -62,7 +66,7 @@ class Merger:
         if value is None or self.is_complete(stored, value):
             return data
         old = value, self.decode_plain(stored)
-        drop_pruned(old)
+        drop_pruned(old, self.kind)
         self.drop_consumed(old)
         if not has_unknown(old):
             return data
@@ -143,20 +147,51 @@ class Merger:
         }
 
 
-def drop_pruned(pair: Pair, hint: object = Undeclared) -> None:
-    """Remove the entries that a validator has taken out of a dict. Only a TypedDict has fields."""
+def drop_pruned(pair: Pair, hint: object, outer: Steps = ()) -> None:
+    """Remove the entries that a validator has taken out of a dict, or out of a model's extras.
+
+    `hint` is the type of the nearest field around the pair, and `outer` leads from there.
+    """
     value, plain = pair
-    if isinstance(value, dict) and (lacking := unknown_keys(*pair)) and not may_be_typed_dict(hint):
+    if is_record(value):
+        if getattr(value, "__pydantic_extra__", None) is not None:  # it keeps unknown fields itself
+            for key in unknown_keys(*pair):
+                del plain[key]
+        hints = records.field_types(type(value))
+        for name, part in parts_of(pair).items():
+            drop_pruned(part, hints.get(str(name), Undeclared))
+        return
+    if isinstance(value, dict) and (lacking := unknown_keys(*pair)):
+        kept, kinds = encoded_keys(value), typed_dicts_at(value, hint, outer)
         for key in lacking:
-            del plain[key]
-    hints = records.field_types(type(value))
+            if key not in kept and all(key in records.field_types(each) for each in kinds):
+                del plain[key]
     for name, part in parts_of(pair).items():
-        drop_pruned(part, hints.get(str(name), Undeclared) if is_record(value) else hint)
+        drop_pruned(part, hint, (*outer, (value, name)))
 
 
-def may_be_typed_dict(hint: object) -> bool:
+def encoded_keys(value: dict[object, object]) -> set[object]:
+    """Return a dict's keys as either codec writes them, which may be as text."""
+    keys = dict.fromkeys(value)
+    with ignoring(TypeError):
+        return {*msgspec.to_builtins(keys), *msgspec.to_builtins(keys, str_keys=True)}
+    return set()
+
+
+def typed_dicts_at(value: object, hint: object, outer: Steps) -> list[object]:
+    """Return each TypedDict that a dict may be, with `object` for one that is not known."""
     kinds = records.types_in(hint, in_records=False)
-    return any(isinstance(each, TypeVar) or hasattr(each, "__required_keys__") for each in kinds)
+    if not any(isinstance(each, TypeVar) or records.is_typed_dict(each) for each in kinds):
+        return []
+    first, *inner = *(each for each, _ in outer), value
+    part = root_of(first, first, hint)
+    for each, (_, name) in zip(inner, outer, strict=True):
+        part = Part(each, each, part, name)
+    return [
+        (get_origin(each) or each) if records.is_typed_dict(each) else object
+        for each in hints_of(part) or [Any]
+        if records.is_typed_dict(each) or each is Any or isinstance(each, TypeVar)
+    ]
 
 
 def has_unknown(pair: Pair) -> bool:

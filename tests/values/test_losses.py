@@ -121,7 +121,7 @@ def test_a_duration_in_milliseconds_is_refused(store, codec):
     ],
 )
 def test_a_field_that_would_change_is_refused(store, codec, hint, value):
-    with pytest.raises(errors.ArgumentError, match=r"\$\.field.*pickle"):
+    with pytest.raises(errors.ArgumentError, match=r"\$\.field.*(pickle|declare)"):
         stored(store, holding(hint, value), codec)
 
 

@@ -2,7 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import field, make_dataclass
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 from uuid import UUID, uuid4
 
 import attrs
@@ -131,6 +131,39 @@ def test_entries_that_a_validator_removes_from_a_dict_stay_removed(store, codec)
     plain["k"] = {"users": [user | {"roles": {"beta": True, "read": True}}], "counts": counts}
     store.typed("u/", team, codec=codec).modify("k", lambda team: team)
     assert plain["k"] == {"users": [user], "counts": counts}
+
+
+@pytest.mark.parametrize("key", [str, int])
+def test_only_the_typed_dicts_in_a_pruned_dict_keep_their_fields(store, codec, key):
+    class Line(TypedDict):
+        n: int
+        note: NotRequired[str]
+
+    def prune(cart):
+        cart.lines = {name: each for name, each in cart.lines.items() if each["n"]}
+        for each in cart.lines.values():
+            each.pop("note", None)
+
+    fields = [("lines", dict[key, Line] | None)]
+    cart = make_dataclass("Cart", fields, namespace={"__post_init__": prune})
+    first, second = map(key if codec == "msgpack" else str, (1, 2))
+    plain = store.typed("c/", codec=codec)
+    plain["k"] = {"lines": {first: {"n": 0}, second: {"n": 1, "note": "", "color": "red"}}}
+    store.typed("c/", cart, codec=codec).modify("k", lambda cart: cart)
+    assert plain["k"] == {"lines": {second: {"n": 1, "color": "red"}}}
+
+
+def test_an_extra_field_that_a_validator_removes_stays_removed(store, codec):
+    class User(pydantic.BaseModel, extra="allow"):
+        @pydantic.model_validator(mode="after")
+        def prune(self):
+            self.model_extra.pop("beta", None)
+            return self
+
+    plain = store.typed("u/", codec=codec)
+    plain["k"] = {"beta": True, "age": 36}
+    store.typed("u/", User, codec=codec).modify("k", lambda user: user)
+    assert plain["k"] == {"age": 36}
 
 
 def test_a_renamed_field_keeps_both_values(store, codec):
