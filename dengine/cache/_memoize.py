@@ -4,7 +4,8 @@ After a miss, a caller takes the lock PREFIX l/HASH and looks again. If it then 
 writes PREFIX l/HASH/failed, so that those who were waiting run the function side by side.
 
 Before they remove an entry, `delete` and `clear` write PREFIX o/TOKEN for the holder of its lock,
-attached to the holder's lease. The holder then stores nothing, as it may have read older data.
+attached to the holder's lease. The holder then stores nothing, as it may have read older data. They
+cannot tell any other caller, so a result is stored only by a transaction that finds its lock held.
 
 A key from `key=` does not name the function, so the ID in the entry's header does; see `mark`.
 
@@ -30,7 +31,7 @@ from dengine._api.blocking import resolve, run_blocking
 from dengine._api.once import Turn, exclusively, is_async, is_held, not_async
 from dengine._model.arguments import Duration
 from dengine._model.interrupts import ignoring, pass_interrupt
-from dengine._model.names import masked
+from dengine._model.names import WAITERS, masked
 from dengine._system.reasons import reason
 from dengine._system.unpatched import monotonic
 from dengine._values.codecs import Codec, codec_of
@@ -238,7 +239,7 @@ class Results:
         is_marked = found[:TAG_BYTES] == own[:TAG_BYTES]  # otherwise it is from `set` or from 0.3
         return self if is_marked else value
 
-    async def set(self, key: str, payload: bytes, token: int) -> None:
+    async def set(self, key: str, payload: bytes, lock_name: str, token: int) -> None:
         entries = self.cache._entries
         name = entries.key(key)
         codec = self.codec or self.make_codec()
@@ -246,9 +247,13 @@ class Results:
             entries = entries.marking(mark(self.owner, key))
         old = None
         outdated = entries.outdated_key(token)
-        is_current: Operation = {"key": outdated, "exists": False}
-        while not await entries.replace(name, old, payload, deadline_after(self.ttl), is_current):
+        held: Operation = {"prefix": lock_name.encode() + WAITERS, "oldest": token}
+        conditions: list[Operation] = [held, {"key": outdated, "exists": False}]
+        while not await entries.replace(name, old, payload, deadline_after(self.ttl), *conditions):
             if await entries.read(outdated) is not None:
+                return
+            if not await entries.index.commit([held], []):
+                self.warn("it lost its lock while it ran, and may have missed a `delete`")
                 return
             old = await entries.read(name)
             if self.if_own(key, old, entries.value_of(key, old, codec, self)) is not self:
@@ -347,8 +352,8 @@ class Miss:
         if self.results.keys is not None:
             key = self.results.keys.finish(self.key) if self.is_current else None
         try:
-            if key is not None and self.takes_lock and not self.results.is_paused():
-                await self.results.set(key, payload, self.token)
+            if key is not None and self.is_awaited and not self.results.is_paused():
+                await self.results.set(key, payload, self.lock_name, self.token)
                 self.is_awaited = False
         except STORE_ERRORS as error:
             self.results.note(self.key, error)

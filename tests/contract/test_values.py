@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from datetime import date, timedelta
 from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -232,6 +233,40 @@ def test_memoize(db):
         found = list(map(dengine.Cache(db).memoize(ttl=600)(find), ["ada", "bob", "ada"]))
     assert found == [User("ada"), User("bob"), User("ada")]
     assert sorted(calls) == ["ada", "bob"]
+
+
+def test_memoize_stores_nothing_after_it_has_lost_its_lock(db):
+    names = iter(["old", "new", "newer"])
+    cache = wrapped(
+        db, (dengine.AsyncCache if isinstance(db, Blocking) else dengine.Cache)(unwrapped(db))
+    )
+
+    def read() -> str:
+        if (name := next(names)) == "old":
+            [(key, _)] = db.scan("cache/l/").items
+            db._revoke(db.item(key).lease, None)  # as if the process had been paused
+            cache.delete("name")
+        return name
+
+    if isinstance(db, Blocking):
+        memoized = unwrapped(cache).memoize(key=lambda: "name")(partial(asyncio.to_thread, read))
+        call = partial(run, db._loop, memoized)
+    else:
+        call = cache.memoize(key=lambda: "name")(read)
+    assert [call(), call(), call()] == ["old", "new", "new"]
+
+
+@dataclass
+class File:
+    path: Path
+
+
+@pytest.mark.parametrize("codec", ["json", "msgpack"])
+def test_a_declared_path_is_stored_as_text(db, codec):
+    files, file = wrapped(db, db.typed("files/", File, codec=codec)), File(Path("/data/é"))
+    files.put("a", file)
+    assert files.get("a") == db.once("file", lambda: file, File, codec=codec) == file
+    assert wrapped(db, db.typed("files/", codec=codec)).get("a") == {"path": "/data/é"}
 
 
 def test_a_reused_buffer_is_copied(db):

@@ -407,6 +407,24 @@ def test_after_a_failure_the_waiters_run_side_by_side(tmp_path, is_async):
         assert {str(each.exception()) for each in calls} == {"of another store"}
 
 
+def test_a_waiter_that_runs_without_the_lock_stores_nothing(store):
+    cache, prices = dengine.Cache(store), iter(range(9))
+
+    @cache.memoize(key=lambda: "price")
+    def price():
+        if (found := next(prices)) == 0:
+            eventually("the other caller waits", lambda: store.count("cache/l/") == 2, WAIT_S)
+            raise ConnectionError
+        if found == 1:
+            cache.delete("price")
+        return found
+
+    with ThreadPoolExecutor(2) as pool:
+        for _ in range(2):
+            pool.submit(price)
+    assert [price(), price()] == [2, 2]
+
+
 def test_the_function_runs_without_a_store_that_does_not_respond(closed, caplog):
     async def call_async():
         async with dengine.connect_async(url) as client:
