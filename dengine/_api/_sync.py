@@ -585,7 +585,7 @@ class Database(Sealed, DictOperations):
         source = dengine._api.feeds.Source(
             raw := as_bytes(prefix),
             lambda consistency: self._read_mirror(raw, consistency),
-            lambda: self.watch(prefix=raw, timeout=dengine._api.feeds.IDLE_CHECK_S),
+            lambda since, seconds: self.watch(prefix=raw, since=since, timeout=seconds),
             lambda compare, seconds: self.txn(compare, timeout=seconds),
             self._generation,
         )

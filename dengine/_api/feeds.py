@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import NamedTuple
 
 from dengine._api.blocking import resolve
@@ -14,11 +15,15 @@ from dengine._api.interfaces import AsyncWatch, Watch
 from dengine._model.interrupts import ignoring
 from dengine._model.outcomes import Operations, Outcome
 from dengine._model.types import Consistency, Event
+from dengine._system.clock import monotonic
 from dengine.errors import ClosedError, CompactedError, UnavailableError
 
 IDLE_CHECK_S = 1.0  # watch timeout, after which an idle mirror checks that it is still referenced
 MIN_DELAY_S = 0.1  # after an error; it doubles with each further one
 MAX_DELAY_S = 2.0
+MAX_COMPARED = 1000  # keys; a node compares that many in the time that opening a watch takes
+POLL_S = 0.001  # a watch does not return when only its revision advances
+REOPEN_S = 0.05  # a new watch reports at once, unless its node lags; this doubles each time
 
 
 class State(NamedTuple):
@@ -34,7 +39,7 @@ class Source(NamedTuple):
 
     prefix: bytes
     read: Callable[[Consistency], State | Awaitable[State]]
-    watch: Callable[[], Watch | AsyncWatch]  # from now on, with a timeout of IDLE_CHECK_S
+    watch: Callable[[int | None, float], Watch | AsyncWatch]  # since, timeout
     txn: Callable[[Operations, float], Outcome | Awaitable[Outcome]]  # comparisons, timeout
     generation: Callable[[], int]  # rises once a client has met a restored or recreated store
 
@@ -54,7 +59,7 @@ class Feed:
     async def load(self) -> State:
         """Have a watch accepted, and then read all keys, so that no change falls in between."""
         await self.end_watch()
-        watch = self.source.watch()
+        watch = self.source.watch(None, IDLE_CHECK_S)
         try:
             if isinstance(watch, AsyncWatch):
                 await watch.__aenter__()
@@ -96,7 +101,7 @@ class Feed:
         if (watch := self.watch) is None:
             return await self.load()
         try:
-            event = await anext(watch, None) if isinstance(watch, AsyncWatch) else next(watch, None)
+            event = await next_event(watch)
         except CompactedError:
             return await self.load()
         except TimeoutError:
@@ -104,16 +109,43 @@ class Feed:
         return Event(self.loaded, ()) if event and event.revision <= self.loaded else event
 
     async def unchanged_until(self, revision: int, count: int, seconds: float) -> int:
-        """Return the store's revision if its keys are still the `count` of `revision`, or else 0.
+        """Return a revision up to which the keys are still the `count` of `revision`, or 0.
 
-        A watch reports only every few seconds that other keys have changed.
+        The mirror's own watch reports only every few seconds that other keys have changed.
         """
+        end = monotonic() + seconds
         keys = {"prefix": self.source.prefix}
         compare: Operations = [{**keys, "newest": {"<": revision + 1}}, {**keys, "count": count}]
         with ignoring(Exception):  # the watch reports an outage
+            if count > MAX_COMPARED:  # each comparison would read all keys
+                latest = (await resolve(self.source.txn([], seconds))).revision
+                return await self.search_history(revision, latest, end)
             outcome = await resolve(self.source.txn(compare, seconds))
             return outcome.revision if outcome.succeeded else 0
         return 0
+
+    async def search_history(self, since: int, latest: int, end: float) -> int:
+        """Return how far a new watch gets towards `latest` without an event, by the time `end`."""
+        seconds = REOPEN_S
+        while since < latest and monotonic() < end:
+            watch = self.source.watch(since, POLL_S)
+            try:
+                if isinstance(watch, AsyncWatch):
+                    await watch.__aenter__()
+                reopen_at = min(monotonic() + seconds, end)
+                while watch.revision <= since and monotonic() < reopen_at:
+                    with suppress(TimeoutError):
+                        await next_event(watch)
+                        return since
+                since = max(since, watch.revision)
+            finally:
+                await close(watch)
+            seconds *= 2
+        return since
+
+
+async def next_event(watch: Watch | AsyncWatch) -> Event | None:
+    return await anext(watch, None) if isinstance(watch, AsyncWatch) else next(watch, None)
 
 
 async def close(watch: Watch | AsyncWatch) -> None:

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, NamedTuple, Self, TypeVar, overload
 from dengine import _later as later
 from dengine import errors
 from dengine._api.blocking import resolve, run_blocking
-from dengine._api.feeds import IDLE_CHECK_S, Feed, Source, State
+from dengine._api.feeds import IDLE_CHECK_S, MAX_COMPARED, Feed, Source, State
 from dengine._api.interfaces import Watch
 from dengine._api.sets import TextSet
 from dengine._model.arguments import check_consistency
@@ -264,7 +264,9 @@ class BaseMirror(Mapping[bytes, bytes]):
         while self._error is None:
             with self._lock:
                 current = self.revision
-                count = len(self._items) + sum(key not in self._items for key in self._misfits)
+                count = len(self._items) + len(self._misfits)
+                if count <= MAX_COMPARED:  # then it must be exact
+                    count -= sum(key in self._items for key in self._misfits)
                 is_comparable = self._generation == self._feed.source.generation()
             if current >= revision and is_comparable:
                 break

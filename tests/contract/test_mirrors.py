@@ -7,6 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 from dengine import Holder, errors
+from dengine._api import feeds
 from tests.contract.blocking import unwrapped
 from tests.support.cluster import eventually
 
@@ -32,6 +33,21 @@ def test_wait_for_a_write_to_any_key(db, monkeypatch, prefix):
         db.delete("flags/a")
         mirror.wait(db.put("other", "2"), 1.0)
         assert (mirror.get("flags/a"), mirror.stale, mirror.error) == (None, False, None)
+
+
+def test_wait_in_a_large_mirror_compares_no_keys(db):
+    db.update({f"flags/{n}": "1" for n in range(feeds.MAX_COMPARED + 1)})
+    with db.mirror("flags/") as mirror:
+        feed, compared = unwrapped(mirror)._feed, []
+        txn = feed.source.txn
+        feed.source = feed.source._replace(txn=lambda c, s: compared.extend(c) or txn(c, s))
+        for value in ("2", "3"):
+            db.put("flags/0", value)
+            mirror.wait(db.put("other", value), 1.0)  # a watch reports it only after 2 s
+            assert mirror["flags/0"] == value.encode()
+        with pytest.raises(TimeoutError):
+            mirror.wait(mirror.revision + 1, 0.01)
+    assert not compared
 
 
 def test_eventual_mirror_becomes_current(db):

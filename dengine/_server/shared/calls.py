@@ -332,6 +332,8 @@ class WatchStream:
         connection.respond(id, (self.sent, None), False)
         streams.add(self)
         self.send_events()
+        if watch.revision > self.sent:  # it has skipped other changes, which `Mirror.wait` asks for
+            self.report_progress(only_if_read=True)
 
     def send_events(self, limit: int = EVENTS_PER_STEP, is_paced: bool = True) -> None:
         if self.waiter is not None:
