@@ -169,3 +169,17 @@ def test_errors_speak_of_reads_and_writes(db, function, message):
         db.transact(function)
     assert "then[" not in str(caught.value)
     assert db.count() == 0
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("db", ["Store", "Client-plain"], indirect=True)
+def test_ranges_have_the_stated_limit(db):
+    def count(t):
+        t["count"] = str(t.count("k"))
+
+    db.update((f"k{n}", "") for n in range(50_000))
+    db.transact(count)
+    db.put("k", "one more")
+    for function in count, lambda t: t.delete_range("k"):
+        with pytest.raises(errors.TooLargeError, match="can read 50000 keys in ranges, and change"):
+            db.transact(function)

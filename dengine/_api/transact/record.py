@@ -295,6 +295,11 @@ class Record:
                     f"a transaction can have at most {MAX_KEYS} reads and writes together, where a "
                     "range counts as two and a fence as one; nothing was changed; split it up"
                 )
+            elif error.outcome == "TOO_MUCH_AT_ONCE" or error.cause == "transaction_limits":
+                message = (  # the node reads each range twice, once for each comparison
+                    "a transaction can read 50000 keys in ranges, and change 10000 keys, including "
+                    "those of `delete_range`; nothing was changed; split it up"
+                )
             size = sum(
                 len(fields.get("key", b"")) + len(fields.get("value", b""))
                 for each in operations
