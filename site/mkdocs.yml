@@ -44,6 +44,7 @@ nav:
           - monitoring.md
           - members.md
           - backup.md
+          - undo.md
           - upgrading.md
           - troubleshooting.md
       - Choosing:

@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Mapping, ValuesView
 from contextlib import suppress
 from inspect import isawaitable, iscoroutine, iscoroutinefunction
-from typing import TYPE_CHECKING, NamedTuple, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Self, TypeVar, overload
 
 from dengine import _later as later
 from dengine import errors
@@ -46,11 +46,16 @@ Misfits = dict[bytes, errors.DecodeError]  # the keys whose stored values do not
 log = later.Logger("dengine.mirror")
 
 
-class Checked(NamedTuple):
+class Checked:
     """What a typed view passes as `on_change`. The mirror then ignores values that fail `check`."""
 
-    check: Callable[[bytes, bytes], errors.DecodeError | None]  # takes a key and its value
-    on_change: Callable[[Event], object] | None
+    def __init__(
+        self,
+        check: Callable[[bytes, bytes], errors.DecodeError | None],  # takes a key and its value
+        on_change: Callable[[Event], object] | None,
+    ) -> None:
+        self.check = check
+        self.on_change = on_change
 
     def __call__(self, event: Event) -> object:
         return self.on_change and self.on_change(event)

@@ -91,11 +91,19 @@ class LoggedEvent(TypedDict):
     what: str
 
 
+class Reach(TypedDict):
+    """The oldest point in the past that a node can replay."""
+
+    revision: int
+    time: float | None  # the oldest known one from that revision on, in seconds since 1970
+
+
 class Overview(NodeStatus):
     """The status, with the parts that are too costly for frequent polling."""
 
     members: list[MemberStatus]
     disk: DiskUsage
+    reach: Reach | None  # None if it has no snapshot that its log continues
     events: list[LoggedEvent]
 
 

@@ -5,6 +5,6 @@ from typing import TYPE_CHECKING
 from dengine import _later as later
 
 if TYPE_CHECKING:
-    from dengine._node import datadir, ports, served  # noqa: F401
+    from dengine._node import datadir, past, ports, served  # noqa: F401
 
 later.import_on_use(globals())

@@ -4,6 +4,7 @@
     DIR/lock.holder where others may not see that lock, see holder_mark.py
     DIR/meta        identity and hard state, see _core/disk/hard_state.pxd
     DIR/log/        segments, see _core/disk/segments.pxd
+    DIR/log/times   which revision the node had when, see past/times.py
     DIR/snapshot/   see _core/snapshot/file.pxd
     DIR/socket      while the node is shared with other processes, see _server/shared/server.py
     DIR/start       locked while a process starts a shared node, see _shared/launch.py
@@ -27,18 +28,21 @@ import threading
 import time
 from typing import TYPE_CHECKING, Any, dataclass_transform
 
+import dengine
 from dengine import _later as later
 from dengine._core.base.digest import hashed
 from dengine._core.base.kernel import free_bytes
 from dengine._core.inspect.reader import PAGE, slot
 from dengine._core.node import control, restore, status
 from dengine._core.node.open import last_intact_index, open_driver
+from dengine._core.node.replay import position
 from dengine._core.snapshot.file import SnapshotWriter
 from dengine._model.default_settings import SETTINGS
 from dengine._model.names import SOCKET_FILE
 from dengine._node.downtime import Downtime, read_offsets, write_offsets
 from dengine._node.holder_mark import HolderMark
 from dengine._node.missing_files import MissingFiles
+from dengine._node.past.times import Recorder
 from dengine._system import cgroups
 from dengine._system.backend import PORTABLE, needs_linux
 from dengine._system.directories import make_dirs_durably, printable, sync_directory, unusable
@@ -404,6 +408,7 @@ class Directory:
         self.downtime = Downtime(
             driver, self.files, setup.boot_id, setup.count_downtime, default=driver.core.single_node
         )
+        self.times = Recorder(self.files, driver, position(driver)["incarnation"])
         self.missing_files.check_clock = self.downtime.check_file
         log.info("%s: %s", self._name, status.startup_summary(driver))
         driver.snapshots.on_snapshot = lambda work: self._start_work(driver, work)
@@ -414,6 +419,18 @@ class Directory:
                 setup.memory_bytes, cgroups.memory_files(), os.fsencode(f"{cgroups.PROC}/meminfo")
             )
         return driver
+
+    def write_times(self) -> None:
+        """Write the samples that `times` has queued. Any thread may call this."""
+
+        def reach() -> int:
+            bases = dengine._node.past.files.listed(self.files, 0, self.times.incarnation, None)[
+                "bases"
+            ]
+            return bases[0]["revision"] if bases else 0
+
+        if not self._closing:
+            self.times.write(reach)
 
     def _on_taken_over(self, driver: Driver) -> None:
         """End the snapshot threads, and let a step stop the node."""

@@ -19,6 +19,7 @@ from dengine._node.datadir import Directory, setup_of
 from dengine._node.diagnostics import Diagnostics, opening
 from dengine._node.membership import change_members
 from dengine._node.no_machines import NoMachines, run_without_machines
+from dengine._node.past.keeper import Keeper
 from dengine._node.snapshot_request import SnapshotRequest, newest_snapshot
 from dengine._security.audit import Audit
 from dengine._security.tls import identity_of
@@ -122,6 +123,7 @@ class Node:
             config, loop, self.driver, self.diagnostics, self.identity, raft_port
         )
         self.id = self.connections.id
+        self.past = Keeper(self.directory, self.driver)
         self.audit = Audit(self.id, config.access, self.files)
         self.audit.watch(self.driver)
 
@@ -158,6 +160,7 @@ class Node:
         if self._no_machines is not None:
             self._no_machines.start(self.loop)
         self._update_downtime()
+        self.past.note()
 
     async def close(self) -> None:
         """Stop the node and sync the log. Safe to call more than once."""
@@ -193,6 +196,7 @@ class Node:
 
     def _release(self) -> None:
         try:
+            self.past.close()
             self.directory.missing_files.check_at_close(self.driver)
             control.close(self.driver)
             self._update_downtime()
@@ -230,6 +234,8 @@ class Node:
         self.audit.check()
         self.directory.missing_files.check_if_due(self.driver)
         self._update_downtime()
+        if self.directory.serving:
+            self.past.check()
 
     def _update_downtime(self) -> None:
         if self.directory.serving:
@@ -458,5 +464,6 @@ class Node:
             **self.status(),
             "members": members,
             "disk": status.disk(self.driver),
+            "reach": self.past.known_reach(),
             "events": [{"at": at, "what": what} for at, what in self.diagnostics.events],
         }

@@ -5,6 +5,6 @@ from typing import TYPE_CHECKING
 from dengine import _later as later
 
 if TYPE_CHECKING:
-    from dengine._server import etcd, health_port, http, service  # noqa: F401
+    from dengine._server import etcd, health_port, http, past, service  # noqa: F401
 
 later.import_on_use(globals())

@@ -12,7 +12,7 @@ from dengine._system.backend import PORTABLE
 from dengine._system.files import Files
 
 OWN_NAME = (
-    r"lock(\.holder)?|clock|deletions|dengine-(serve|helper)|admin\.token|audit\.pending"
+    r"lock(\.holder)?|clock|deletions|dengine-(serve|helper)|admin\.token|audit\.pending|times(\.1)?"
     r"|(meta|reserve)(\.new|\.lost)?|[0-9a-f]{16}\.(seg|snap)(\..*)?"
 )
 SUBDIRECTORIES = ("log", "snapshot")

@@ -19,7 +19,7 @@ from dengine.cli.output import print_error, status_of
 from dengine.version import VERSION
 
 if TYPE_CHECKING:
-    from dengine.cli import backup, endpoints, paths  # noqa: F401
+    from dengine.cli import backup, endpoints, past, paths  # noqa: F401
 
 later.import_on_use(globals())
 
@@ -34,6 +34,9 @@ COMMANDS = {
     "delete": ("kv", "Delete KEY, or all keys with a prefix."),
     "list": ("listing", "List keys and values, optionally by PREFIX or range."),
     "watch": ("watch", "Watch keys for changes, optionally by PREFIX or range."),
+    "history": ("history", "List past changes, optionally by PREFIX."),
+    "undo": ("undo", "Undo the changes to the keys with a PREFIX in an interval."),
+    "compact": ("history", "Delete the past, to free disk space or to remove deleted data."),
     "status": ("status", "Show the status of each node."),
     "config": ("config", "Validate configuration files and list the settings."),
     "check": ("check", "Verify the integrity of a data directory or a backup."),
@@ -153,6 +156,7 @@ def root() -> None:
       4  outcome unknown; the write may or may not have been applied
       5  the command succeeded, but its output could not be written
       6  some keys were changed, and then a request was rejected
+      7  `undo` has left keys that were written again later
     """
 
 

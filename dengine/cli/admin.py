@@ -14,11 +14,9 @@ from http.client import BadStatusLine, HTTPException, HTTPResponse, IncompleteRe
 from typing import TYPE_CHECKING, TypeGuard
 from urllib.parse import urlsplit
 
-import click
-
 import dengine
 from dengine import errors
-from dengine.cli.arguments import F, seconds_option
+from dengine.cli.arguments import HEALTH, F, health_option, seconds_option
 from dengine.client._auth import load_credentials
 from dengine.client._connection import RAFT
 from dengine.client._urls import has_scheme, parts_of, split_endpoints
@@ -26,7 +24,6 @@ from dengine.client._urls import has_scheme, parts_of, split_endpoints
 if TYPE_CHECKING:
     from ssl import SSLError
 
-HEALTH = "127.0.0.1:10001,127.0.0.1:10002,127.0.0.1:10003"
 MAX_TIMEOUT_S = 1e6  # a socket's timeout overflows at 24 days on Windows
 # Raised when a request was sent but its response is incomplete. An unsent request raises URLError.
 INCOMPLETE = (ConnectionError, TimeoutError, BadStatusLine, IncompleteRead)
@@ -40,15 +37,7 @@ def health_options(
     timeout: float, timeout_help: str, note: str = "", *, default: str = HEALTH
 ) -> Callable[[F], F]:
     """Return a decorator that adds --health and --timeout. `note` extends the help of --health."""
-    add_health = click.option(
-        "--health",
-        envvar="DENGINE_HEALTH",
-        default=default,
-        show_default=True,
-        show_envvar=True,
-        metavar="URL[,URL...]",
-        help=f"Health endpoints of the nodes. {note}".rstrip(),
-    )
+    add_health = health_option(note, default)
     add_timeout = seconds_option("--timeout", timeout, timeout_help)
     return lambda command: add_health(add_timeout(command))
 
@@ -195,4 +184,6 @@ def error_from(url: str, error: urllib.error.HTTPError, *, changes: bool) -> err
         return errors.OutcomeUnknownError(message)
     if error.code >= 500:
         return errors.UnavailableError(message)
-    return errors.RequestError(message)
+    refused = errors.RequestError(message)
+    refused.cause = str(cause or "")
+    return refused

@@ -5,13 +5,17 @@ from __future__ import annotations
 import math
 import os
 import re
+import sys
 from collections.abc import Callable
 from itertools import islice
 from typing import Any, TypeVar
 
 import click
 
+import dengine
 from dengine import _later as later
+from dengine import errors
+from dengine._system import stdio
 
 F = TypeVar("F", bound=Callable[..., None])
 
@@ -28,8 +32,24 @@ class Seconds(click.FloatRange):
         return number
 
 
+class PointType(click.ParamType):  # type: ignore[type-arg,unused-ignore]
+    """A revision or a time in the past."""
+
+    name = "point"
+
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> object:
+        try:
+            return dengine._model.points.point_of(value)
+        except errors.ArgumentError as error:
+            self.fail(f"{error}.", param, ctx)
+
+
+POINT = PointType()
 SECONDS = Seconds(0, min_open=True)
 OPTION = re.compile(r"--?[A-Za-z]|--[A-Za-z][A-Za-z-]*(=.*)?", re.DOTALL)
+HEALTH = "127.0.0.1:10001,127.0.0.1:10002,127.0.0.1:10003"
 DENIED = "permission denied; run the command as its owner, or with sudo"
 
 
@@ -39,6 +59,19 @@ def seconds_option(
     """Return a decorator that adds an option for a duration, whose help is `text`."""
     return click.option(
         name, default=default, show_default=True, metavar="SECONDS", type=allowed, help=text
+    )
+
+
+def health_option(note: str, default: str = HEALTH) -> Callable[[F], F]:
+    """Return a decorator that adds --health. `note` extends its help."""
+    return click.option(
+        "--health",
+        envvar="DENGINE_HEALTH",
+        default=default,
+        show_default=True,
+        show_envvar=True,
+        metavar="URL[,URL...]",
+        help=f"Health endpoints of the nodes. {note}".rstrip(),
     )
 
 
@@ -105,11 +138,30 @@ SYNONYMS = {
     "revoke": "end",
     "keep-alive": "renew",
     "timetolive": "list",
+    "revert": "undo",
+    "rollback": "undo",
 }
 # etcdctl users type --prefix out of habit. Ignore it where the argument is always a prefix.
 ignored_prefix_option = click.option(
     "--prefix", "needless", is_flag=True, hidden=True, expose_value=False
 )
+
+yes_option = click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
+at_option = click.option(
+    "--at",
+    type=POINT,
+    help="Read the past: a revision, or a time such as 13:59, 2027-01-09T13:59+01:00 or '10m ago'.",
+)
+
+
+def confirm(question: str, yes: bool) -> None:
+    """Ask unless --yes was given. Raise RequestError unless the answer is yes."""
+    if yes:
+        return
+    if "stdin" in stdio.closed or not sys.stdin.isatty():
+        raise errors.RequestError("nothing was changed; to go ahead without a terminal, pass --yes")
+    if not click.confirm(question, err=True):
+        raise errors.RequestError("nothing was changed")
 
 
 class Group(click.Group):

@@ -19,9 +19,11 @@ from dengine import errors
 from dengine._model.names import ADMIN_TOKEN_FILE, SERVED_FILE, SOCKET_FILE, TOKEN, TOKEN_FILE
 from dengine._model.without_core import require_core
 from dengine._system.threads import start_thread
+from dengine.cli.arguments import at_option, health_option
 from dengine.cli.output import print_error
 
 if TYPE_CHECKING:
+    from dengine._model.points import Point
     from dengine.store._shared import SharedStore
     from dengine.store._unshared import Store
 
@@ -89,10 +91,33 @@ def load_if_closed(directory: str) -> Store | None:
 
 
 def with_directory(command: Callable[..., None], access: Access) -> Callable[..., None]:
-    """Add --dir to a command with an `endpoint`, which it replaces with a socket or a store."""
+    """Add --dir to a command with an `endpoint`, which it replaces with a socket or a store.
+
+    A command that only reads also gets --at, with which that store is one of the past.
+    """
 
     @wraps(command)
-    def run(directory: str | None, endpoint: str, **arguments: object) -> None:
+    def run(
+        directory: str | None,
+        endpoint: str,
+        at: Point | None = None,
+        health: str = "",
+        **arguments: object,
+    ) -> None:
+        if at is not None:
+            require_core("--at")
+            if directory is not None:
+                check_directory(directory, "endpoint")
+            timeout = cast(float, arguments["timeout"])
+            store_at = dengine.cli.past.store_at(at, directory, health, timeout)
+            return command(endpoint=store_at, **arguments)
+        if (
+            click.get_current_context().get_parameter_source("health")
+            is ParameterSource.COMMANDLINE
+        ):
+            raise click.UsageError(
+                "--health is only for --at. To read the present, use --endpoint."
+            )
         if directory is None:
             if "," in endpoint:
                 dengine.cli.endpoints.require_one_cluster(
@@ -123,6 +148,10 @@ def with_directory(command: Callable[..., None], access: Access) -> Callable[...
             socket = os.path.join(os.path.abspath(directory), SOCKET_FILE)
             return command(endpoint=f"unix:{socket}", **arguments)
 
+    if access in (Access.GET, Access.SCAN):
+        return directory_option(
+            at_option(health_option("With --at, the past is read from them.")(run))
+        )
     return directory_option(run)
 
 

@@ -9,12 +9,13 @@ import struct
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
-from typing import BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 
 import click
 
+import dengine
 from dengine import config as configuration
 from dengine import errors
 from dengine._core.calls.machines import attach_runner, get_machine_log
@@ -34,7 +35,7 @@ from dengine._system.directories import sync_directory
 from dengine._system.files import Files
 from dengine._system.paths import user_path
 from dengine.cli.admin import open_response
-from dengine.cli.arguments import DENIED, is_denied, seconds_option
+from dengine.cli.arguments import DENIED, at_option, is_denied, seconds_option
 from dengine.cli.attach import attached, directory_option, load_if_closed
 from dengine.cli.clusters import in_one_cluster
 from dengine.cli.directory import signals_raise, writable
@@ -44,6 +45,10 @@ from dengine.cli.paths import is_shared, require_data_directory
 from dengine.cli.progress import Bar
 from dengine.cli.snapshot import request_snapshot
 from dengine.cli.transfer import PROBE_S
+
+if TYPE_CHECKING:
+    from dengine._model.points import Point
+    from dengine.store._unshared import Store
 
 CHUNK_BYTES = 1 << 20
 HEADER_BYTES = 4096  # of a snapshot; a compressed backup can be shorter
@@ -60,6 +65,7 @@ URL = re.compile(r"\w+://.*|(\[[^/]+\]|[^/:]*):[0-9]+(/.*)?")
 @click.argument("source", metavar="DIR|URL[,URL...]")
 @click.argument("file", type=click.Path(), required=False, metavar="FILE")
 @directory_option
+@at_option
 @seconds_option("--timeout", 300.0, "Time to wait for each response from the node.")
 @click.option(
     "--allow-stale",
@@ -67,7 +73,13 @@ URL = re.compile(r"\w+://.*|(\[[^/]+\]|[^/:]*):[0-9]+(/.*)?")
     help="If no node can confirm that it has all acknowledged writes, use the newest.",
 )
 def backup(
-    source: str, file: str | None, directory: str | None, timeout: float, *, allow_stale: bool
+    source: str,
+    file: str | None,
+    directory: str | None,
+    at: Point | None,
+    timeout: float,
+    *,
+    allow_stale: bool,
 ) -> None:
     """Save a backup of a node to FILE.
 
@@ -77,6 +89,8 @@ def backup(
     DIR, or --dir, is the data directory of a store that is closed, open with shared=True, or served
     by `dengine serve`. FILE appears only after the backup has been synced to disk and verified. If
     FILE is -, the backup is written to standard output and verified on restore.
+
+    With --at, it is an ordinary backup of the store as it was then.
     """
     if directory is not None:
         if file is not None:
@@ -85,8 +99,11 @@ def backup(
     if file is None:
         raise click.UsageError("Missing argument 'FILE'.")
     require_source(source)
+    chunks = (
+        chunks_of(source, timeout, allow_stale) if at is None else chunks_at(source, at, timeout)
+    )
     if file == "-":
-        to_output(source, timeout, allow_stale)
+        to_output(chunks)
         return
     file = user_path(file, "backup")
     if os.path.isdir(file):
@@ -97,7 +114,12 @@ def backup(
     if os.path.lexists(file):
         raise errors.StorageError(f"{file} exists; choose another file name")
     with signals_raise():
-        save(source, file, timeout, allow_stale)
+        if at is not None:
+            save(file, lambda new: write_store(store_at(source, at, timeout), new))
+        elif os.path.isdir(source):
+            save(file, lambda new: from_directory(source, new, allow_stale))
+        else:
+            save(file, lambda new: write_chunks(chunks, new))
 
 
 def require_source(source: str) -> None:
@@ -115,7 +137,7 @@ def require_source(source: str) -> None:
     )
 
 
-def to_output(source: str, timeout: float, allow_stale: bool) -> None:
+def to_output(chunks: Iterator[bytes]) -> None:
     if "stdout" in stdio.closed or sys.stdout.isatty():
         raise click.UsageError(
             "-: cannot write a backup to a terminal; redirect the output with > FILE or | PROGRAM."
@@ -123,7 +145,7 @@ def to_output(source: str, timeout: float, allow_stale: bool) -> None:
     make_private_if_file()
     out = sys.stdout.buffer
     total = 0
-    for chunk in chunks_of(source, timeout, allow_stale):
+    for chunk in chunks:
         try:
             out.write(chunk)
             out.flush()
@@ -137,17 +159,14 @@ def to_output(source: str, timeout: float, allow_stale: bool) -> None:
     click.echo(f"standard output: {total} bytes", err=True)
 
 
-def save(source: str, file: str, timeout: float, allow_stale: bool) -> None:
+def save(file: str, write: Callable[[str], None]) -> None:
+    """Have `write` fill a temporary file, and publish that once it is synced and verified."""
     new = ""
     try:
         where, name = os.path.split(os.path.abspath(file))
         fd, new = tempfile.mkstemp(".new", name + ".", where)
         os.close(fd)
-        if os.path.isdir(source):
-            from_directory(source, new, allow_stale)
-        else:
-            with open(new, "wb") as out:
-                out.writelines(download(source, timeout, allow_stale))
+        write(new)
         with open(new, "rb") as written:
             fsync(written.fileno())
         summary = verified(new)
@@ -203,20 +222,42 @@ def publish(new: str, file: str) -> None:
         os.rename(new, file)
 
 
-def save_if_closed(directory: str, scratch: str) -> str | None:
-    """Write a snapshot of a closed store into `scratch` and return its path. Else return None."""
+def write_chunks(chunks: Iterator[bytes], new: str) -> None:
+    with open(new, "wb") as out:
+        out.writelines(chunks)
+
+
+def store_at(source: str, at: Point, timeout: float) -> Store:
+    store = dengine.cli.past.store_at(
+        at, source if os.path.isdir(source) else None, source, timeout
+    )
+    if not readonly.is_formed(store._driver):
+        raise errors.RequestError("the store had no data yet at that point; choose a later one")
+    return store
+
+
+def closed_store(directory: str) -> Store | None:
+    """Load a store, unless it is open or has never served."""
     require_data_directory(directory)
-    if (store := load_if_closed(directory)) is None or not readonly.is_formed(store._driver):
-        return None
+    store = load_if_closed(directory)
+    return store if store is not None and readonly.is_formed(store._driver) else None
+
+
+def save_in(store: Store, scratch: str) -> str:
+    """Write a snapshot of a loaded store into an empty directory, and return its path."""
     readonly.save(store._driver, os.fsencode(scratch))
     return os.path.join(scratch, *os.listdir(scratch))
 
 
-def from_directory(directory: str, new: str, allow_stale: bool) -> None:
+def write_store(store: Store, new: str) -> None:
     with tempfile.TemporaryDirectory(".new", "snapshot.", os.path.dirname(new)) as scratch:
-        if saved := save_if_closed(directory, scratch):
-            os.replace(saved, new)
-            return
+        os.replace(save_in(store, scratch), new)
+
+
+def from_directory(directory: str, new: str, allow_stale: bool) -> None:
+    if (store := closed_store(directory)) is not None:
+        write_store(store, new)
+        return
     with open_snapshot(directory, allow_stale) as snapshot, open(new, "wb") as out:
         shutil.copyfileobj(snapshot, out, CHUNK_BYTES)
 
@@ -276,11 +317,19 @@ def chunks_of(source: str, timeout: float, allow_stale: bool) -> Iterator[bytes]
     opened = None
     # Without space for a temporary file, take the snapshot in the store's own directory.
     with suppress(OSError, errors.StorageError), tempfile.TemporaryDirectory() as scratch:
-        if saved := save_if_closed(source, scratch):
-            opened = open(saved, "rb")  # noqa: SIM115
+        if (store := closed_store(source)) is not None:
+            opened = open(save_in(store, scratch), "rb")  # noqa: SIM115
+            del store
     with opened or open_snapshot(source, allow_stale) as file:
         while chunk := file.read(CHUNK_BYTES):
             yield chunk
+
+
+def chunks_at(source: str, at: Point, timeout: float) -> Iterator[bytes]:
+    with tempfile.TemporaryDirectory() as scratch:
+        file = open(save_in(store_at(source, at, timeout), scratch), "rb")  # noqa: SIM115
+    with file:
+        yield from iter(lambda: file.read(CHUNK_BYTES), b"")
 
 
 def download(source: str, timeout: float, allow_stale: bool) -> Iterator[bytes]:

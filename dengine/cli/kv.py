@@ -36,19 +36,21 @@ INTERRUPTED = "interrupted: the write may or may not be applied, now or later"
 ENDPOINTS = "127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083"
 
 
+endpoint_option = click.option(
+    "--endpoint",
+    envvar="DENGINE_ENDPOINT",
+    default=ENDPOINTS,
+    show_envvar=True,
+    show_default="ports 8081, 8082, 8083 of 127.0.0.1",
+    metavar="URL[,URL...]",
+    help="HTTP endpoints of the nodes. If one fails, the next is tried.",
+)
+
+
 def client_options(waits: str, access: Access = Access.SOCKET_ONLY) -> Callable[[Command], Command]:
     """Return a decorator that adds --endpoint, --dir and --timeout, whose help is `waits`."""
-    endpoint = click.option(
-        "--endpoint",
-        envvar="DENGINE_ENDPOINT",
-        default=ENDPOINTS,
-        show_envvar=True,
-        show_default="ports 8081, 8082, 8083 of 127.0.0.1",
-        metavar="URL[,URL...]",
-        help="HTTP endpoints of the nodes. If one fails, the next is tried.",
-    )
     timeout = seconds_option("--timeout", 6.0, waits)
-    return lambda command: endpoint(with_directory(timeout(command), access))
+    return lambda command: endpoint_option(with_directory(timeout(command), access))
 
 
 TOTAL_TIMEOUT = (

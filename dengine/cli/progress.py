@@ -5,7 +5,14 @@ from __future__ import annotations
 import time
 
 from rich.console import Console
-from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
+from rich.progress import (
+    BarColumn,
+    DownloadColumn,
+    MofNCompleteColumn,
+    Progress,
+    TextColumn,
+    TransferSpeedColumn,
+)
 
 AFTER_S = 1.0
 
@@ -13,14 +20,15 @@ AFTER_S = 1.0
 class Bar:
     """Tracks progress toward `total` bytes, if known. Call it with the size of each chunk."""
 
-    def __init__(self, what: str, total: int | None, *, hidden: bool = False) -> None:
+    def __init__(
+        self, what: str, total: int | None, *, hidden: bool = False, in_bytes: bool = True
+    ) -> None:
         self.console = Console(stderr=True)
         self.hidden = hidden or not self.console.is_terminal
         self.progress = Progress(
             TextColumn(what),
             BarColumn(),
-            DownloadColumn(),
-            TransferSpeedColumn(),
+            *([DownloadColumn(), TransferSpeedColumn()] if in_bytes else [MofNCompleteColumn()]),
             console=self.console,
             transient=True,
         )

@@ -8,6 +8,7 @@ from typing import NotRequired, TypedDict
 from dengine._model.node_status import (
     LoggedEvent,
     MemberStatus,
+    Reach,
     TlsStatus,
     UnreachedPeer,
 )
@@ -49,6 +50,7 @@ class Status(Watched, total=False):
     members: list[MemberStatus]
     unreached: list[UnreachedPeer]
     events: list[LoggedEvent]
+    reach: Reach | None
     tls: TlsStatus | None
     # Added by the command
     node: int | None

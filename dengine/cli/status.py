@@ -32,6 +32,7 @@ from dengine.cli.output import console
 from dengine.client._urls import split_endpoints
 
 if TYPE_CHECKING:
+    from dengine._model.node_status import Reach
     from dengine.cli.responses import Report, Status
     from dengine.store._shared import SharedStore
 
@@ -56,9 +57,10 @@ def status(
     """Show the status of each node.
 
     Prints each node's role, term, commit index, lag and health, its release, the size of its data
-    and its memory in use, any peers it cannot reach, and the progress of snapshot transfers. Lag is
-    the number of committed entries that the node has not applied yet. With --watch and --json,
-    prints one line of JSON per refresh. Exits with status 3 if no node responds.
+    and its memory in use, how far back it has the past, any peers it cannot reach, and the progress
+    of snapshot transfers. Lag is the number of committed entries that the node has not applied yet.
+    With --watch and --json, prints one line of JSON per refresh. Exits with status 3 if no node
+    responds.
     """
     urls = [url.rstrip("/") for url in split_endpoints(health)]
     take: Callable[[], list[Report]] = partial(sample, urls, timeout)
@@ -172,9 +174,17 @@ def table(nodes: list[Report], columns: tuple[str, ...]) -> Group:
 
 
 def size_table(nodes: list[Report]) -> Table:
-    """Return the release, keys, data and memory of the nodes that report them."""
+    """Return the release, keys, data, memory and reach of the nodes that report them."""
     grid = Table(
-        "node", "release", "keys", "data", "memory", box=MINIMAL, show_edge=False, pad_edge=False
+        "node",
+        "release",
+        "keys",
+        "data",
+        "memory",
+        "past since",
+        box=MINIMAL,
+        show_edge=False,
+        pad_edge=False,
     )
     for node in nodes:
         if "keys" in node:
@@ -185,8 +195,18 @@ def size_table(nodes: list[Report]) -> Table:
                 number(node["keys"]),
                 data,
                 describe_memory(node) or "-",
+                describe_reach(node.get("reach")),
             )
     return grid
+
+
+def describe_reach(reach: Reach | None) -> str:
+    """Return the oldest point in the past, in a form that --at and --since take."""
+    if reach is None:
+        return "-"
+    if reach["time"] is None:
+        return f"revision {reach['revision']}"
+    return time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(reach["time"] + 0.999))
 
 
 def transfers(nodes: list[Report]) -> Iterator[str]:

@@ -23,8 +23,10 @@ from dengine._system.paths import store_path, user_path
 from dengine.errors import ConfigError
 
 if TYPE_CHECKING:
+    from datetime import datetime
+
     from dengine._machines.base import Machine
-    from dengine.store import _readonly, _shared, _unshared  # noqa: F401
+    from dengine.store import _past, _readonly, _shared, _unshared  # noqa: F401
     from dengine.store._unshared import Store
 
 # A process that attaches to a node needs no `Store` of its own.
@@ -47,6 +49,7 @@ def open_store(
     health_host: str = "127.0.0.1",
     memory_bytes: int | None = None,
     readonly: bool = False,
+    at: int | str | datetime | None = None,
 ) -> Store:
     """Open the single-node store in `directory`, creating it if necessary.
 
@@ -78,10 +81,15 @@ def open_store(
         readonly: Load an existing store that is closed, without writing to its directory. Its data
             never changes, and forked processes share its memory. It waits for a writer to close
             only if `lock_timeout` is given, and the options for writing have no effect.
+        at: With `readonly`, load the store as it was at this revision or time, such as "13:59" or
+            "10m ago". The store may then also be open with `shared`. A point that is no longer kept
+            raises CompactedError.
     """
     path = user_path(directory, "store")
     if readonly:
-        return _open_readonly(path, lock_timeout or 0, shared or health_port is not None)
+        return _open_readonly(path, lock_timeout or 0, shared or health_port is not None, at)
+    if at is not None:
+        raise ConfigError("at= needs readonly=True, since the past cannot be changed")
     is_member = shared and path.endswith(".toml") and not os.path.isdir(path)
     given: dict[str, object] = {
         "log.mmap": None if mmap == "Auto" else mmap,
@@ -124,7 +132,10 @@ def _settings(
     return dengine.config.single(path, flush_policy=flush_policy, overrides=given, strategy=mode)
 
 
-def _open_readonly(path: str, lock_timeout: float, needs_node: bool) -> Store:
+def _open_readonly(
+    path: str, lock_timeout: float, needs_node: bool, at: int | str | datetime | None
+) -> Store:
     if needs_node:
         raise ConfigError("readonly=True cannot be combined with shared=True or health_port")
-    return dengine.store._readonly.ReadOnlyStore(path, lock_timeout)
+    point = None if at is None else dengine._model.points.point_of(at)
+    return dengine.store._readonly.ReadOnlyStore(path, lock_timeout, point)

@@ -26,6 +26,8 @@ from dengine.store._unshared import Store
 
 if TYPE_CHECKING:
     from dengine._core.node.driver import Driver
+    from dengine._model.points import Point
+    from dengine._node.past.reading import Past
 
 log = later.Logger("dengine.store")
 
@@ -34,32 +36,47 @@ class ReadOnlyStore(Store):
     """What `dengine.open(directory, readonly=True)` returns. See `Store` for its methods."""
 
     _path: str
+    _at: int | None = None  # the revision, if it is one of the past
 
-    def __new__(cls, path: str, lock_timeout: float) -> Self:
+    def __new__(cls, path: str, lock_timeout: float, at: Point | None = None) -> Self:
+        if at is not None:
+            with dengine.store._past.source_of(path, lock_timeout) as source:
+                reading = dengine._node.past.reading
+                past = reading.Past([reading.Archive(source)])
+                return cls._in_past(past, past.resolve(at).revision, os.path.abspath(path))
         driver = load(path, lock_timeout)
         for note in driver.core.warnings:
             log.warning("%s", note)
         return cls._of(driver, os.path.abspath(path))
 
     @classmethod
-    def _of(cls, driver: Driver, path: str) -> Self:
+    def _in_past(cls, past: Past, revision: int, path: str) -> Self:
+        """Return the store as it was at a revision. Its TTLs are those that it had then."""
+        try:
+            return cls._of(past.state_at(revision).driver, path, revision)
+        except MemoryError as error:
+            raise out_of_memory() from error
+
+    @classmethod
+    def _of(cls, driver: Driver, path: str, at: int | None = None) -> Self:
         self = LocalStore.__new__(cls)
         self._take_loaded(driver)
         self._path = path
+        self._at = at
         self._renewers = {}
         return self
 
-    def __init__(self, path: str, lock_timeout: float) -> None:
+    def __init__(self, path: str, lock_timeout: float, at: Point | None = None) -> None:
         """Do nothing: `__new__` has loaded the store."""
 
     def __reduce__(self) -> tuple[object, ...]:
         self.check()
-        return ReadOnlyStore, (self._path, 0)
+        return ReadOnlyStore, (self._path, 0) if self._at is None else (self._path, 0, self._at)
 
     def __deepcopy__(self, _: object = None) -> Self:
         """Return another handle on the same data, which can be closed independently."""
         self.check()
-        return self._of(self._driver, self._path)
+        return self._of(self._driver, self._path, self._at)
 
     __copy__ = __deepcopy__
 

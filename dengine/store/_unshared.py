@@ -22,11 +22,13 @@ from dengine._core.calls import leases
 from dengine._core.calls.store import LocalStore
 from dengine._core.calls.watch import ThreadWatcher
 from dengine._core.node import control, status
+from dengine._core.node.replay import position
 from dengine._embedded.ranges import Range
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import Bytes, Consistency, Item, Page, item_of, public
 from dengine._node.datadir import Directory, setup_of
 from dengine._node.no_machines import run_without_machines
+from dengine._node.past.times import PERIOD_MS
 from dengine._node.snapshot_request import SnapshotRequest, newest_snapshot
 from dengine._system.dirlock import LockTimeout
 from dengine._system.exit_hooks import after_exit_handlers, load_for_destructors
@@ -102,6 +104,7 @@ class Store(LocalStore, BaseStore):
                 self._step()
             directory.serving = True
             directory.downtime.update(driver)
+            directory.times.note(position(driver)["revision"])
             if runner is not None:
                 runner.begin(self)
         except BaseException:
@@ -208,8 +211,17 @@ class Store(LocalStore, BaseStore):
         self._ticker = ticker = Ticker(self, self._directory.downtime)
         return ticker.start()
 
-    def _check_files(self) -> float:
-        return self._directory.missing_files.check_if_due(self._driver)
+    def _after_tick(self) -> None:
+        if self._directory.times.is_due():
+            self._directory.times.note(position(self._driver)["revision"])
+            self._directory.write_times()
+        self._directory.missing_files.check_if_due(self._driver)
+
+    def _after_write(self, idle_revision: int) -> float:
+        self._directory.times.note_after_idle(idle_revision, position(self._driver)["revision"])
+        self._directory.write_times()
+        self._directory.missing_files.check_if_due(self._driver)
+        return PERIOD_MS / 1000
 
     def close(self) -> None:
         """Sync pending writes and close the store. Idempotent."""
@@ -235,6 +247,11 @@ class Store(LocalStore, BaseStore):
             self._ticker.end()
         if self._runner is not None:
             self._runner.runner.close()
+        if self._driver.core.failed is None:
+            revision = position(self._driver)["revision"]
+            self._directory.times.note_after_idle(revision, revision)
+            self._directory.times.queue_last()
+            self._directory.write_times()
         self._directory.missing_files.check_at_close(self._driver)
         control.close(self._driver)
         self._directory.downtime.update(self._driver)

@@ -30,7 +30,8 @@ cdef class LocalStore(WriteCalls):
     cdef bint forked
     cdef bint is_read_only
     cdef bint syncs             # DiskFirst: each write waits for the disk
-    cdef uint64_t files_due_us  # when a write next calls `_check_files`
+    cdef uint64_t check_due_us  # when a write next calls `_after_write`
+    cdef object idle_revision   # the revision before the first waiting write since then, or None
     cdef public bint _ticking   # a background thread runs steps; see `needs_ticks`
     cdef object active_call     # the Call whose thread drives and waits for the flusher
     cdef unsigned long active_thread    # that thread's ID

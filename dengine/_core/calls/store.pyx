@@ -235,8 +235,7 @@ cdef class LocalStore(WriteCalls):
         """
         cdef Core core = self.core
         return ((core.state.leases.count != 0 or core.prealloc.full
-                 or core.checkpoint.shrunk_due_us != 0 or core.checkpoint.needs_second
-                 or core.checkpoint.writer is not None
+                 or core.checkpoint.shrunk_due_us != 0 or core.checkpoint.writer is not None
                  # Unused memory is counted per process, and may be another store's.
                  or ((core.checkpoint.deleted > DELETED_BYTES or self._ticking) and is_trim_due())
                  or (self._ticking and not core.background.is_drained()))
@@ -251,7 +250,7 @@ cdef class LocalStore(WriteCalls):
     def _tick(self) -> bool:
         """Run a step for the ticker thread. Return False if that thread must exit."""
         self._step()
-        self._check_files()
+        self._after_tick()
         # No other thread runs between the check and the assignment, so a new lease is not missed.
         self._ticking = self._ticking and self.needs_ticks()
         return self._ticking
@@ -276,8 +275,14 @@ cdef class LocalStore(WriteCalls):
         """Hook: make a closed store usable again, and return whether that was done."""
         return False
 
-    def _check_files(self) -> float:
-        """Hook: look for missing files if that is due. Return the seconds until it is due again."""
+    def _after_tick(self) -> None:
+        """Hook: record the time and look for missing files, if that is due."""
+
+    def _after_write(self, uint64_t idle_revision) -> float:
+        """Hook: the same. Return the seconds after which a write is to call this again.
+
+        From the end of those seconds until this write, the store had `idle_revision`.
+        """
         return 3600.0
 
     cdef int wait_for_space(self, uint64_t timeout_us) except -1:
@@ -458,6 +463,8 @@ cdef inline Call run_write(LocalStore store, uint8_t op, bytes command, uint64_t
     store.core.flusher.quiet = store.syncs and store.active_call is None
     store.driver.run()
     if not call.finished:
+        if unlikely(store.driver.last_us >= store.check_due_us) and store.idle_revision is None:
+            store.idle_revision = store.core.kv.revision
         call.has_timeout = timeout_us != FOREVER
         store.wait(call, timeout_us if call.has_timeout else WRITE_TIMEOUT_US)
     elif store.syncs:
@@ -466,11 +473,19 @@ cdef inline Call run_write(LocalStore store, uint8_t op, bytes command, uint64_t
         store.last = call
     if unlikely(not store._ticking and store.needs_ticks()):
         store._ensure_ticker()
-    if unlikely(store.driver.last_us >= store.files_due_us):
-        store.files_due_us = store.driver.last_us + <uint64_t>(store._check_files() * 1e6)
+    if unlikely(store.driver.last_us >= store.check_due_us):
+        after_write(store, call)
     if unlikely(call.outcome.status > CONFLICT):
         store.raise_failure(call)
     return call
+
+
+cdef int after_write(LocalStore store, Call call) except -1:
+    revision, store.idle_revision = store.idle_revision, None
+    if revision is None:
+        revision = call.changed_at - 1 if call.changed_at else store.core.kv.revision
+    store.check_due_us = store.driver.last_us + <uint64_t>(store._after_write(revision) * 1e6)
+    return 0
 
 
 cdef inline Call next_call(LocalStore store):
@@ -480,7 +495,7 @@ cdef inline Call next_call(LocalStore store):
     if call is None or Py_REFCNT(call) > 1:
         return Call.__new__(Call)
     call.finished = call.sent = call.sent_earlier = False
-    call.begun_us = call.sequence = 0
+    call.begun_us = call.sequence = call.changed_at = 0
     return call
 
 

@@ -20,6 +20,12 @@ def start(driver: Driver, event_fd: int) -> None:
 def attach(driver: Driver, loop: asyncio.AbstractEventLoop) -> None:
     """Run the driver on `loop`, which must belong to the calling thread."""
 
+def start_segment(driver: Driver) -> int:
+    """Put the next entry into a new segment, and return the last index of the old ones."""
+
+def drop_past(driver: Driver, index: int) -> bool:
+    """Delete the older snapshots, and the segments up to `index`. Return whether they are gone."""
+
 def request_snapshot(driver: Driver, is_missing: bool = False) -> int:
     """Request a snapshot in the next step, and return the minimum index that it will include."""
 

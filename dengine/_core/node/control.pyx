@@ -49,6 +49,31 @@ def attach(Driver driver not None, loop):
     driver.thread = PyThread_get_thread_ident()
 
 
+def start_segment(Driver driver not None) -> int:
+    """Put the next entry into a new segment, and return the last index of the old ones."""
+    driver.core.log.must_roll = True
+    return driver.core.log.last
+
+
+def drop_past(Driver driver not None, uint64_t index) -> bool:
+    """Delete the older snapshots, and the segments up to `index`. Return whether they are gone.
+
+    The newest snapshot must include that entry. A peer that lacks it then needs the snapshot.
+    """
+    cdef Core core = driver.core
+    cdef uint64_t keep_bytes = driver.snapshots.keep_bytes
+    if core.failed is not None:
+        return False
+    core.checkpoint.keep_newest_only()
+    driver.snapshots.keep_bytes = 0
+    try:
+        driver.snapshots.compact(driver.last_us)
+    finally:
+        driver.snapshots.keep_bytes = keep_bytes
+    return (core.log.first() > index and core.checkpoint.keep == core.checkpoint.base.index
+            and core.background.is_drained() and core.prealloc.allocator.is_drained())
+
+
 def request_snapshot(Driver driver not None, bint is_missing=False) -> int:
     """Request a snapshot in the next step, and return the minimum index that it will include.
 

@@ -200,9 +200,10 @@ cdef class Driver:
     cdef int snapshot_if_due(self, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef uint64_t written = core.log.bytes_written
-        if core.checkpoint.due(core.state.applied, core.log.last, written, now_us) or (
-                is_due(core.prealloc.budget, written, now_us)
-                and self.snapshots.needs_space(now_us)):
+        if core.checkpoint.due(core.state.applied, core.log.last, written, now_us):
+            self.snapshots.begin_snapshot()
+        elif is_due(core.prealloc.budget, written, now_us) and self.snapshots.needs_space(now_us):
+            core.checkpoint.needs_space = True
             self.snapshots.begin_snapshot()
         return 0
 
@@ -229,8 +230,7 @@ cdef class Driver:
         cdef Core core = self.core
         if unlikely(core.transfer.requesting):
             self.snapshots.serve_pieces(now_us)
-        if unlikely(core.log.last == core.checkpoint.base.index) and (
-                core.checkpoint.needs_second or core.log.segments.dead_count):
+        if unlikely(core.log.last == core.checkpoint.base.index) and core.log.segments.dead_count:
             self.request_entry(now_us)
         if unlikely(core.transfer.unusable.index):
             self.snapshots.retake(now_us)
@@ -245,8 +245,8 @@ cdef class Driver:
     cdef int request_entry(self, uint64_t now_us) except -1:
         """Get an entry that changes nothing into the log.
 
-        Without one, old files would stay: a second snapshot needs another index, and the log that
-        an installed snapshot replaces is removed only once a new segment is synced.
+        Without one, old files would stay, since the log that an installed snapshot replaces is
+        removed only once a new segment is synced.
         """
         if self.core.raft.role == LEADER:
             return self.snapshots.append_noop()

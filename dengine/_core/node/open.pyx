@@ -102,7 +102,7 @@ cdef int open_log(Driver driver, bytes directory, list names, list snapshots,
     core.log.unshare()
     core.log.segments.begin_mapping(setup.mmap)
     core.prealloc.open_reserve()
-    core.checkpoint.clean_up(core.log.first())
+    core.checkpoint.clean_up(core.log.segments, core.log.first())
     # Everything that recovery found is now synced.
     core.meta.begin(setup.boot_id, setup.strategy == MEM_FIRST, core.single_node)
     core.warnings = warnings + found.warnings
@@ -235,7 +235,9 @@ cdef int open_state(Driver driver, RecoveredLog found, object setup) except -1:
     cdef uint64_t now = core.io.now_us(core.io.ctx)
     core.state.applied = core.checkpoint.base.index
     core.checkpoint.written = (core.log.bytes_written
-                               - core.log.segments.bytes_after(core.state.applied))
+                               - core.log.segments.bytes_after(core.checkpoint.regular))
+    core.checkpoint.base_written = (core.log.bytes_written
+                                    - core.log.segments.bytes_after(core.state.applied))
     core.checkpoint.replayed = core.log.last
     core.checkpoint.peak = live_bytes(core)
     core.raft = Raft()

@@ -30,7 +30,7 @@ from dengine.errors import StorageError
 
 
 cdef enum:
-    SLOTS = 5                   # worker jobs for an install: the store, its leases, two snapshots
+    SLOTS = 6                   # worker jobs for an install: the store, its leases, the snapshots
     ABANDON_US = 60000000       # abandon a transfer this long after the last piece request
     RETAKE_US = 600000000       # minimum interval between retakes of an unusable snapshot
     HELP_INTERVAL_US = 10000000     # minimum interval between snapshots for a full follower
@@ -50,7 +50,7 @@ cdef bint is_log_near_bound(Core core) noexcept:
     Segments are deleted whole, so two intervals of entries can occupy two segments more. This is
     not for members of a cluster, which would all take their snapshots at the same entry.
     """
-    cdef uint64_t interval = max(core.checkpoint.bytes, core.checkpoint.size)
+    cdef uint64_t interval = max(core.checkpoint.bytes, core.checkpoint.regular_size)
     cdef uint64_t files = 2 * core.prealloc.segment_bytes      # the prepared one and its successor
     cdef int i
     if core.log.bytes_written - core.checkpoint.written < max(interval // 2, files):

@@ -13,7 +13,6 @@ from dengine._core.raft.progress cimport SNAPSHOT
 from dengine._core.raft.quorum cimport has_slot, is_voter
 from dengine._core.raft.terms cimport Terms
 from dengine._core.raft.wire cimport PIECE
-from dengine._core.snapshot.file cimport SNAPSHOTS_KEPT
 from dengine._core.snapshot.transfer cimport Offer, Source
 from dengine._core.store.clock cimport Clock
 from dengine._core.store.idempotency cimport BYTES_PER_RESULT
@@ -166,9 +165,7 @@ def is_starting(Driver driver not None) -> bool:
     if clock.continuous and core.state.leases.count and (
             clock.now_ms < clock.since_ms or core.state.leases.due(clock.since_ms) != NULL):
         return True
-    if core.checkpoint.writer is None:          # a second snapshot waits for the next entry
-        return core.checkpoint.needs_second and core.state.applied < core.log.last
-    return core.checkpoint.taken < SNAPSHOTS_KEPT
+    return core.checkpoint.writer is not None and core.checkpoint.taken == 0
 
 
 def has_writes(Driver driver not None) -> bool:

@@ -6,10 +6,19 @@
 # A snapshot never starts before its term is saved in `meta`. The thresholds grow with the previous
 # snapshot, or a few small writes would rewrite a large store. Each node offsets them, or all nodes
 # would write their snapshots at the same moment.
+#
+# A snapshot is regular if the growth of the log or a lack of disk space has made it due. The node
+# keeps the two newest regular ones, with the log since the older, so that `dengine history` can
+# read the past. Until there are two, the empty store at the start of the log counts as one.
+#
+# Any other snapshot, as for a backup, a stop or a large deletion, is kept only while it is the
+# newest. It changes neither what else is kept nor when the next regular one is due. No file records
+# which kind a snapshot is: `clean_up` tells from the size of the log between them.
 from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Io
 from dengine._core.disk.recovery cimport Base
+from dengine._core.disk.segments cimport Segments
 from dengine._core.disk.worker cimport Worker
 from dengine._core.snapshot.file cimport SnapshotHeader, SnapshotReader, SnapshotWriter
 from dengine._core.snapshot.transfer cimport Offer
@@ -25,20 +34,25 @@ cdef class Checkpoint:
     cdef bytes directory                    # DIR/snapshot
     cdef Worker background                  # deletes files, which is slow for large ones
     cdef Base base                          # the newest snapshot
-    # Keep the log after this index, so that the previous snapshot can rebuild the same state.
+    cdef uint64_t regular                   # the index of the newest regular one, or 0
+    cdef uint64_t regular_size              # of its file; a floor for `bytes`
+    # The index of the one before that, if it is kept, or else the same. The log after it is kept.
     cdef uint64_t keep
     cdef uint64_t entries                   # take a snapshot after this many applied entries
-    cdef bint entries_wait                  # but not before the log has grown by half of `size`
+    cdef bint entries_wait                  # but not before the log has grown by half of that size
     cdef uint64_t bytes                     # or after this many bytes of log
     # Keeps the nodes of a cluster from all taking snapshots at once. Delays this node's first
     # snapshot, and so all later ones, by this fraction of both thresholds.
     cdef uint64_t stagger
     cdef uint64_t wait                      # scales both: WHOLE, plus `stagger` at first
-    cdef uint64_t size                      # of the newest file; also a floor for `bytes`
+    cdef uint64_t size                      # of the newest file
     cdef uint64_t raw                       # its uncompressed size; 0: unknown
     cdef uint32_t header_crc                # of that file
-    cdef uint64_t written                   # log bytes written when the newest was started
+    cdef uint64_t written                   # log bytes written when `regular` was started
     cdef uint64_t begun                     # the same for the one in progress
+    cdef uint64_t base_written              # and for the newest
+    cdef bint begun_regular                 # the one in progress is regular
+    cdef bint needs_space                   # the next one is to free disk space
     cdef uint64_t retry_us                  # start no snapshot before this time
     cdef uint64_t replayed                  # nor before the log is replayed up to this index
     cdef bint requested                     # a snapshot was explicitly requested
@@ -51,9 +65,6 @@ cdef class Checkpoint:
     cdef uint64_t tracked                   # the applied index at the last `track_size`
     cdef uint64_t shrunk_due_us             # when that snapshot is due; 0: the data has not shrunk
     cdef uint64_t begun_live                # live bytes in the snapshot in progress
-    cdef bint begun_shrunk                  # the data had shrunk when it was started
-    # The previous snapshot and its log hold that data, so another is due at the next entry.
-    cdef bint needs_second
     cdef list indexes                       # of the complete files, newest first
     cdef list stale                         # names of obsolete files found at startup
     cdef list damaged
@@ -69,8 +80,10 @@ cdef class Checkpoint:
     # Make the newest snapshot's name durable. Call before removing anything that it replaces.
     cdef int sync_directory(self) except -1
     # Call after recovering a log that starts at `first`. Renames damaged files, and removes
-    # temporary files and snapshots that this log does not continue.
-    cdef int clean_up(self, uint64_t first) except -1
+    # temporary files, snapshots that this log does not continue, and those that are not to be kept.
+    cdef int clean_up(self, Segments segments, uint64_t first) except -1
+    # Return whether the log has grown enough since `regular`, by entry `applied` and `grown` bytes.
+    cdef bint has_grown(self, uint64_t applied, uint64_t grown) noexcept
     # Return whether to take a snapshot now. `last` is the log's last index, which truncation may
     # have lowered since startup.
     cdef bint due(self, uint64_t applied, uint64_t last, uint64_t written,
@@ -79,7 +92,7 @@ cdef class Checkpoint:
     cdef int begin(self, SnapshotHeader *header, KV kv, bytes engine, PinnedResults cached_results,
                    uint64_t written, uint64_t live) except -1
     cdef int end(self, uint64_t now_us) except -1
-    # When disk space is low, keep only the newest snapshot and the log after it.
+    # Drop the past, as when disk space is low: keep only the newest snapshot and the log after it.
     cdef int keep_newest_only(self) except -1
     # Replace all snapshots with one received from the leader.
     cdef int replace(self, const Offer *offer, uint64_t written) except -1
@@ -96,8 +109,8 @@ cdef inline bint has_shrunk(Checkpoint checkpoint, uint64_t before, uint64_t aft
 
 cdef inline bint may_be_due(Checkpoint checkpoint, uint64_t applied, uint64_t written) noexcept:
     """A quick test before `due`, for every step. `wait` only raises these thresholds."""
-    return (checkpoint.requested or checkpoint.shrunk_due_us != 0 or checkpoint.needs_second
-            or applied - checkpoint.base.index >= checkpoint.entries
+    return (checkpoint.requested or checkpoint.shrunk_due_us != 0
+            or applied - checkpoint.regular >= checkpoint.entries
             or written - checkpoint.written >= checkpoint.bytes)
 
 

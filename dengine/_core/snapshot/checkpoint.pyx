@@ -34,10 +34,8 @@ cdef class Checkpoint:
                 self.damaged.append(name)
                 kv = KV()
             else:
-                self.stale = [n for n in self.stale if n != name]
                 break
-        self.indexes = [index_of(n) for n in found if n not in self.damaged + self.stale]
-        self.wait = WHOLE + (0 if self.indexes else self.stagger)
+        self.indexes = [index_of(n) for n in found if n not in self.damaged]
         return kv
 
     def load(self, str name not None, uint64_t cluster, KV kv not None, progress):
@@ -73,47 +71,61 @@ cdef class Checkpoint:
                                f"{strerror(error).decode()}; check the disk")
         return 0
 
-    cdef int clean_up(self, uint64_t first) except -1:
+    cdef int clean_up(self, Segments segments, uint64_t first) except -1:
         cdef bytes path
-        cdef list useless = [i for i in self.indexes[1:] if i + 1 < first]
+        cdef uint64_t index
+        cdef list kept, usable = [i for i in self.indexes if i + 1 >= first or i == self.base.index]
+        self.wait = WHOLE
+        for index in reversed(usable):
+            if self.regular == 0 and first > 1:         # nothing older is left
+                self.keep = index
+            elif self.has_grown(index, segments.bytes_after(self.regular)
+                                - segments.bytes_after(index)):
+                self.keep = self.regular
+            else:
+                continue
+            self.regular = index
+            self.regular_size = self.file_size(index)
+        if self.regular == 0:
+            self.wait += self.stagger
+        kept = [i for i in usable if i in (self.base.index, self.regular, self.keep)]
         for name in self.damaged:
             path = self.directory + b"/" + name.encode()
             self.io.rename(self.io.ctx, path, path + b".corrupt")
-        invariant(self.base.index == 0 or snapshot_name(self.base.index) not in self.stale,
+        invariant(self.base.index == 0 or self.base.index in kept,
                   "the loaded snapshot is not removed")
-        remove_now(self.io, self.directory, self.stale + [snapshot_name(i) for i in useless])
-        self.indexes = [i for i in self.indexes if i not in useless]
-        self.keep = self.indexes[1] if len(self.indexes) > 1 else 0
-        # The node may have stopped between the two snapshots that follow a deletion.
-        self.needs_second = (self.keep != 0
-                             and has_shrunk(self, self.file_size(self.keep), self.size))
+        remove_now(self.io, self.directory,
+                   self.stale + [snapshot_name(i) for i in self.indexes if i not in kept])
+        self.indexes = kept
         return 0
+
+    cdef bint has_grown(self, uint64_t applied, uint64_t grown) noexcept:
+        if grown >= max(self.bytes, self.regular_size) * self.wait // WHOLE:
+            return True
+        return applied - self.regular >= self.entries * self.wait // WHOLE and (
+            not self.entries_wait or grown >= self.regular_size // 2 * self.wait // WHOLE)
 
     cdef bint due(self, uint64_t applied, uint64_t last, uint64_t written,
                   uint64_t now_us) noexcept:
-        cdef uint64_t grown = written - self.written
         if self.writer is not None or now_us < self.retry_us:
             return False
         if self.requested:
             return applied != self.base.index or self.is_missing
         if applied == self.base.index or applied < min(self.replayed, last):
             return False
-        if self.needs_second or 0 < self.shrunk_due_us <= now_us:
-            return True
-        if grown >= max(self.bytes, self.size) * self.wait // WHOLE:
-            return True
-        return applied - self.base.index >= self.entries * self.wait // WHOLE and (
-            not self.entries_wait or grown >= self.size // 2 * self.wait // WHOLE)
+        return 0 < self.shrunk_due_us <= now_us or self.has_grown(applied, written - self.written)
 
     cdef int begin(self, SnapshotHeader *header, KV kv, bytes engine, PinnedResults cached_results,
                    uint64_t written, uint64_t live) except -1:
         cdef SnapshotWriter writer = SnapshotWriter()
-        self.requested = False
         self.begun = written
         self.begun_live = live
-        self.begun_shrunk = has_shrunk(self, self.peak, live)
+        self.begun_regular = self.needs_space or self.has_grown(header.index,
+                                                                written - self.written)
+        self.requested = self.needs_space = False
+        kept = header.index, self.regular, self.regular if self.begun_regular else self.keep
         writer.open(self.io, self.directory, header, engine, cached_results, kv.pin())
-        writer.old = [snapshot_name(i) for i in self.indexes[SNAPSHOTS_KEPT - 1:]]
+        writer.old = [snapshot_name(i) for i in self.indexes if i not in kept]
         self.writer = writer
         return 0
 
@@ -129,22 +141,29 @@ cdef class Checkpoint:
                 self.shrunk_due_us = self.retry_us
             return 0
         self.taken += 1
-        self.written = self.begun
-        self.wait = WHOLE + (self.stagger if self.needs_second else 0)  # a deletion aligns nodes
         self.peak = self.begun_live
         self.shrunk_due_us = 0
-        self.needs_second = self.begun_shrunk
-        self.indexes = [writer.index, *self.indexes[self.is_missing:SNAPSHOTS_KEPT - 1]]
-        self.keep = self.base.index
-        self.base.index = self.base.newest = writer.index
-        invariant(self.keep < self.base.index or self.is_missing,
-                  "the log after the previous snapshot is kept")
+        self.indexes = [writer.index] + [
+            i for i in self.indexes if i != writer.index and snapshot_name(i) not in writer.old
+            and not (self.is_missing and self.file_size(i) == 0)]
         self.is_missing = False
+        self.base.index = self.base.newest = writer.index
         self.base.term = writer.term
         self.base.crc = writer.last_crc
+        self.base_written = self.begun
         self.size = writer.size
         self.raw = writer.counted.raw_bytes
         self.header_crc = writer.header_crc
+        # A cleaner may have taken the regular one, or the past was dropped while this was written.
+        if self.begun_regular or (self.regular and self.regular not in self.indexes):
+            if self.regular != writer.index:
+                self.keep = self.regular
+            make_newest_regular(self)
+            self.wait = WHOLE
+        if self.keep and self.keep not in self.indexes:
+            self.keep = min(self.indexes)
+        invariant(self.keep <= self.regular <= self.base.index,
+                  "the log after each kept snapshot is kept")
         return 0
 
     cdef int keep_newest_only(self) except -1:
@@ -153,8 +172,8 @@ cdef class Checkpoint:
         for index in self.indexes[1:]:
             self.remove(index)
         self.indexes = self.indexes[:1]
-        self.needs_second = False
         self.keep = self.base.index
+        make_newest_regular(self)
         return 0
 
     cdef int replace(self, const Offer *offer, uint64_t written) except -1:
@@ -170,9 +189,10 @@ cdef class Checkpoint:
         self.size = offer.size
         self.raw = 0
         self.header_crc = offer.header_crc
-        self.written = written
+        self.base_written = written
+        make_newest_regular(self)
         self.peak = self.shrunk_due_us = 0
-        self.needs_second = self.is_missing = False
+        self.is_missing = False
         return 0
 
     cdef int discard(self, uint64_t index) except -1:
@@ -200,6 +220,12 @@ cdef class Checkpoint:
         size = self.io.size(self.io.ctx, fd)
         self.io.close(self.io.ctx, fd)
         return max(size, 0)
+
+
+cdef void make_newest_regular(Checkpoint self) noexcept:
+    self.regular = self.base.index
+    self.regular_size = self.size
+    self.written = self.base_written
 
 
 def index_of(str name not None) -> int:

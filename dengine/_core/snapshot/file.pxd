@@ -37,7 +37,7 @@ from dengine._core.store.tree cimport Cursor, Node
 cdef enum:
     SNAPSHOT_ENGINE = 2 << 20   # bytes: 16 sessions of 4,096 25-byte results, and a configuration
     SNAPSHOT_SYNC = 8 << 20     # bytes between syncs, which bounds the delay to log syncs
-    SNAPSHOTS_KEPT = 2          # the second is a fallback if the newest is damaged
+    SNAPSHOTS_KEPT = 3          # at most; see checkpoint.pxd
     SNAPSHOT_RETRY_US = 10000000    # delay after a failure; the disk may stay full for long
 
 cdef enum:

@@ -62,10 +62,9 @@ def snapshot_name(uint64_t index) -> str:
 
 
 def sort_names(list names not None) -> tuple[list[str], list[str]]:
-    """Return (snapshots, newest first; removable files: all but the newest two, and leftovers)."""
+    """Return (snapshots, newest first; files that a crash has left unfinished)."""
     found = sorted((n for n in names if re.fullmatch(r"[0-9a-f]{16}\.snap", n)), reverse=True)
-    return found, found[SNAPSHOTS_KEPT:] + [n for n in names
-                                            if re.fullmatch(r"[0-9a-f]{16}\.snap\.new", n)]
+    return found, [n for n in names if re.fullmatch(r"[0-9a-f]{16}\.snap\.new", n)]
 
 
 cdef int remove(const Io *io, bytes directory, list names) except -1:

@@ -57,8 +57,15 @@ cdef class EvictionListener:
     cdef int on_evict(self, uint64_t revision, bytes key, const Edit *e) except -1
 
 
+cdef class Observer:
+    # Gets the arguments of each `History.add`, while a log is replayed to read the past.
+    cdef void on_change(self, uint64_t revision, const Item *before, const char *key,
+                        uint32_t key_size, const char *value, int32_t value_size) noexcept
+
+
 @cython.final
 cdef class History:
+    cdef PyObject *observer             # borrowed, or NULL; a history that has one stores nothing
     cdef PyObject *listener             # borrowed; NULL while no watcher is open
     cdef uint64_t gap                   # changes up to here were dropped without notification
     cdef readonly size_t limit          # bytes; 0 disables the history

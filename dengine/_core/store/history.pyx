@@ -15,6 +15,12 @@ cdef class EvictionListener:
         raise NotImplementedError
 
 
+cdef class Observer:
+    cdef void on_change(self, uint64_t revision, const Item *before, const char *key,
+                        uint32_t key_size, const char *value, int32_t value_size) noexcept:
+        pass
+
+
 @cython.final
 cdef class History:
     def __cinit__(self):
@@ -58,9 +64,14 @@ cdef class History:
         cdef size_t new = value_size if value_size > 0 else 0
         cdef size_t n = (sizeof(Edit) + old_bytes + new + 7) & ~<size_t>7
         cdef Edit *e
-        if unlikely(n > <size_t>(self.end - self.at)) and not self.add_chunk(revision, n):
-            self.report_key(revision, key, key_size, NULL)
-            return
+        if unlikely(n > <size_t>(self.end - self.at)):
+            if self.observer != NULL:
+                (<Observer>self.observer).on_change(revision, before, key, key_size, value,
+                                                    value_size)
+                return
+            if not self.add_chunk(revision, n):
+                self.report_key(revision, key, key_size, NULL)
+                return
         e = <Edit *>self.at
         self.at += n
         self.last = e.revision = revision

@@ -55,6 +55,8 @@ cdef class ReplicatedState:
     cdef readonly History history           # local to this node; disabled until opened
     cdef Writes writes                      # this process's writes in flight
     cdef bint overdue                       # the last tick left expired leases for the next one
+    # Expiry stops at this revision. A tick can make many, and a replay may end at any of them.
+    cdef uint64_t last_revision
     cdef bint has_runner                    # this process consumes state machine commands
     cdef Txn txn                            # the current or most recent transaction
 

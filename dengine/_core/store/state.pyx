@@ -56,6 +56,7 @@ cdef class ReplicatedState:
         self.tokens = Tokens()
         self.history = History()
         self.cluster_version = FIRST_VERSION
+        self.last_revision = <uint64_t>-1
         self.writes = writes
 
     cdef int apply(self, const char *record, Results to) except -1:
@@ -205,7 +206,8 @@ cdef class ReplicatedState:
         else:
             self.idempotency.drop(V4_DROPS_PER_TICK)
         lease = self.leases.due(self.clock.now_ms)
-        while lease != NULL and ended + max(<uint64_t>1, keys_of(lease)) <= MAX_CHANGES:
+        while (lease != NULL and ended + max(<uint64_t>1, keys_of(lease)) <= MAX_CHANGES
+               and self.kv.revision < self.last_revision):
             ended += max(<uint64_t>1, keys_of(lease))
             self.end_lease(id_of(lease))
             self.leases.expired += 1

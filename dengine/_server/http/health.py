@@ -31,9 +31,11 @@ from dengine._server.http.handler import (
 )
 from dengine._server.http.metrics import CONTENT_TYPE, Metrics
 from dengine._server.http.page import Page, with_sign_in
+from dengine._server.http.past import PastRoutes
 from dengine._server.http.ranges import flag
 from dengine._server.http.routes import Respond, Routes, Table
 from dengine._server.http.tokens import Tokens
+from dengine._server.past import catch_up
 from dengine._server.route_table import HEALTH, protected
 from dengine._system.files import Files
 from dengine.errors import Error, OutcomeUnknownError, RequestError
@@ -132,13 +134,14 @@ class Health:
             "/admin/transfer": {"POST": self.transfer},
             "/admin/upgrade": {"POST": self.upgrade},
             "/admin/member/": {"POST": self.change_members},
+            **PastRoutes(node, self.engine).routes(),
             **Tokens(self.engine).routes(),
         }
 
     def audited(self, method: str, path: str, handler: Handler) -> Handler:
         """Wrap a handler so that cluster changes and backups are written to the audit log, even if
         they are denied or the client disconnects."""
-        if method in ("GET", "HEAD") and path != "/admin/snapshot":
+        if method in ("GET", "HEAD") and not path.startswith(("/admin/snapshot", "/admin/past")):
             return handler
 
         async def run(request: Request) -> Response | Problem:
@@ -252,19 +255,11 @@ class Health:
         if request.query:
             return Problem.NO_CHECK
         try:
-            up_to_date = await self.catch_up()
+            up_to_date = await catch_up(self.engine)
             await self.node.take_snapshot()
             return as_json(self.state(public=False) | {"up_to_date": up_to_date})
         except (Error, OSError) as error:
             return problem_response(str(error), "no_snapshot", 503)
-
-    async def catch_up(self) -> bool:
-        """Wait until this node has applied all acknowledged writes. Return False if it cannot."""
-        try:
-            await self.engine._pin(consistency="linearizable")
-        except Error:
-            return False
-        return True
 
     async def send_snapshot(self, request: Request) -> Response | Problem:
         """Stream the latest snapshot file."""

@@ -296,6 +296,12 @@ class Calls:
         await self.node.take_snapshot()
         return os.path.basename(self.node.newest_snapshot())
 
+    def do_past(self, _: Call) -> Awaitable[object]:
+        return dengine._server.past.describe(self.node, self.engine)
+
+    def do_compact(self, _: Call) -> Awaitable[None]:
+        return dengine._server.past.compact(self.node, self.engine)
+
     def do_transfer(self, _: Call, to: int) -> Awaitable[int]:
         return self.node.transfer(to)
 

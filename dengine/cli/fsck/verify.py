@@ -24,6 +24,7 @@ from dengine._core.inspect.reader import (
     mark,
     slot,
 )
+from dengine._node.past import times
 from dengine.cli.fsck.findings import (
     BLANK,
     END,
@@ -164,7 +165,7 @@ class Verification(Findings):
                 else "check the path, permissions and disk; symbolic links are not followed",
             )
         for name in names:
-            if not SEGMENT_NAME.fullmatch(name):
+            if not (SEGMENT_NAME.fullmatch(name) or f"log/{name}" in times.NAMES):
                 self.report_other_file(f"log/{name}")
         return self
 

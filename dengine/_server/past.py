@@ -1,0 +1,51 @@
+"""Hands out the files of a node's past, and deletes them, for the health port and the socket."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from dengine._core.calls import writes
+from dengine._core.node import control, status
+from dengine._system.clock import monotonic
+from dengine.errors import Error, NoSpaceError, UnavailableError
+
+if TYPE_CHECKING:
+    from dengine._core.calls.engine import EngineBase
+    from dengine._node.node import Node
+    from dengine._node.past.files import Contents
+
+DELETE_S = 60.0  # for the files to be deleted
+POLL_S = 0.02
+# It goes through the log, since it could write, but its comparison is never true.
+NO_CHANGE = [{"key": b"\0", "version": {"<": 0}}], [{"delete": {"key": b"\0"}}]
+
+
+async def catch_up(engine: EngineBase) -> bool:
+    """Wait until this node has applied all acknowledged writes. Return False if it cannot."""
+    try:
+        await engine._pin(consistency="linearizable")
+    except Error:
+        return False
+    return True
+
+
+async def describe(node: Node, engine: EngineBase) -> Contents:
+    return await node.past.describe(await catch_up(engine))
+
+
+async def compact(node: Node, engine: EngineBase) -> None:
+    """Write a snapshot, and delete every older snapshot and entry. Raise Error on failure."""
+    if status.report(node.driver)["disk_full"]:
+        raise NoSpaceError("the disk is full, so this node has dropped what it can of its past")
+    await engine._pin(consistency="linearizable")
+    index = control.start_segment(node.driver)
+    await engine._commit(writes.txn(*NO_CHANGE), None)  # the newest segment is never deleted
+    await node.take_snapshot()
+    end = monotonic() + DELETE_S
+    while not control.drop_past(node.driver, index):
+        if monotonic() > end:
+            raise UnavailableError(
+                "the old files are still in use, as for a snapshot that is being sent; retry later"
+            )
+        await asyncio.sleep(POLL_S)
