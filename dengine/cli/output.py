@@ -70,8 +70,12 @@ def console(*, wide: bool = False) -> Console:
 
 def print_error(text: str) -> None:
     """Print one line on stderr, without the secrets of addresses, and ignore write errors."""
+    print_to_stderr(f"dengine: {with_shown_addresses(text)}")
+
+
+def print_to_stderr(line: str) -> None:
     try:
-        click.echo(f"dengine: {with_shown_addresses(text)}", err=True)
+        click.echo(line, err=True)
     except OSError:
         discard_output(sys.stderr)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import heapq
 import shlex
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
@@ -21,7 +22,7 @@ from dengine.cli.arguments import TextCommand, bytes_of, confirm, ignored_prefix
 from dengine.cli.attach import attached, directory_option
 from dengine.cli.kv import endpoint_option
 from dengine.cli.listing import escape
-from dengine.cli.output import print_error, standard_output
+from dengine.cli.output import print_error, print_to_stderr, standard_output
 from dengine.cli.progress import Bar
 from dengine.cli.undo_plan import EXAMPLES, Group, Outcome, Plan, Write
 from dengine.client import Client
@@ -114,6 +115,8 @@ def undo(
             plan, cursor, outcome, cursor.replay.commands if until is None else commands
         )
         if total:
+            if until is None:
+                print_error("without --until, this undoes every change up to now, also good ones")
             confirm("Make these changes?", yes)
             cursor.catch_up()  # with what was written while the question was open
             outcome = Outcome()
@@ -139,28 +142,31 @@ def preview(plan: Plan, cursor: Cursor, outcome: Outcome, commands: int) -> int:
     """Show what would be done, and return the number of writes."""
     overwritten, deleted, created = Group(), Group(), Group()
     for key, old, revision in plan.writes(cursor.replay.pin(), outcome):
-        group = created if old is None else overwritten if revision else deleted
-        group.count += 1
-        if group.count <= EXAMPLES:
-            group.examples.append(key)
+        (created if old is None else overwritten if revision else deleted).add(key)
     later = Group(len(outcome.written_later), outcome.written_later[:EXAMPLES])
+    leased = Group(len(outcome.had_lease), heapq.nsmallest(EXAMPLES, outcome.had_lease))
     for what, group in {
         "overwritten keys to restore": overwritten,
         "deleted keys to restore": deleted,
         "created keys to delete": created,
         "keys that have their old value": Group(outcome.done),
-        "keys left alone, since they were written again later": later,
-        "keys left alone, since they had a TTL or a lease": Group(len(outcome.had_lease)),
+        "keys left alone, since they were written or deleted later": later,
+        "keys left alone, since they had a TTL or a lease": leased,
         "changes of locks, which are left alone": Group(plan.locks),
-        "transactions that would be undone only in part": Group(plan.count_partial(outcome)),
+        "transactions that would be undone only in part": plan.partial(outcome),
         "commands of state machines, which are not undone": Group(commands),
     }.items():
         if group.count:
             more = [b"..."] * (0 < len(group.examples) < group.count)
             examples = b", ".join([*map(escape, group.examples), *more]).decode()
-            click.echo(f"{number(group.count):>11}  {what}{examples and ': '}{examples}", err=True)
+            print_to_stderr(f"{number(group.count):>11}  {what}{examples and ': '}{examples}")
     total = overwritten.count + deleted.count + created.count
-    if not total:
+    if not (total or outcome.done or outcome.written_later or outcome.had_lease):
+        print_error(
+            "no such key changed in this interval; check the prefix with `dengine history`, and "
+            "give --since a point before the first bad change"
+        )
+    elif not total:
         print_error("there is nothing to write")
     return total
 
@@ -173,9 +179,13 @@ def write_all(db: Database, writes: Iterable[Write], outcome: Outcome, total: in
                 bar(len(batch))
     except KeyboardInterrupt:
         raise errors.OutcomeUnknownError(
-            f"interrupted after {progress}; to finish, run the command that was printed"
+            f"interrupted after {progress}, and possibly more; to finish, run the command that was "
+            "printed"
         ) from None
     print_error(str(progress))
+    if outcome.first_revision:
+        interval = f"--since {outcome.first_revision - 1} --until {outcome.last_revision}"
+        print_error(f"to take this back, undo the same keys with {interval}")
 
 
 def batches(writes: Iterable[Write]) -> Iterator[list[Write]]:
@@ -214,12 +224,14 @@ def write(db: Database, writes: list[Write], outcome: Outcome, progress: Progres
             outcome.written_later.append(key)
     else:
         progress.count += len(writes)
+        outcome.last_revision = batch.revision or 0
+        outcome.first_revision = outcome.first_revision or outcome.last_revision
 
 
 def report(outcome: Outcome) -> None:
     """Print the keys that were written again later, and exit with SOME_LEFT if there are any."""
     if left := sorted(outcome.written_later):
-        print_error("these keys were written again later, and stay as they are:")
+        print_error("these keys were written or deleted later, and stay as they are:")
         output = standard_output()
         output.writelines(escape(key) + b"\n" for key in left)
         output.flush()

@@ -28,19 +28,26 @@ Write = tuple[bytes, bytes | None, int]  # a key, its old value, and the revisio
 
 @dataclass
 class Group:
-    """The keys that need one kind of write."""
+    """One line of a preview, such as the keys that need one kind of write."""
 
     count: int = 0
     examples: list[bytes] = field(default_factory=list)
 
+    def add(self, example: bytes) -> None:
+        self.count += 1
+        if self.count <= EXAMPLES:
+            self.examples.append(example)
+
 
 @dataclass
 class Outcome:
-    """What has become of the keys that need no write."""
+    """What has become of the keys that need no write, and which revisions the writes have."""
 
     done: int = 0  # they have their old value
     written_later: list[bytes] = field(default_factory=list)
     had_lease: set[bytes] = field(default_factory=set)
+    first_revision: int = 0
+    last_revision: int = 0
 
 
 class Plan:
@@ -107,13 +114,13 @@ class Plan:
         for key in sorted(self.created):
             yield key, None
 
-    def count_partial(self, outcome: Outcome) -> int:
-        """Return how many revisions have both changes that are undone and others that are not."""
-        left = {None, *outcome.written_later, *outcome.had_lease}
-        return sum(
-            len({key in left for _, key, _ in changes}) == 2
-            for _, changes in groupby(self.changes(), itemgetter(0))
-        )
+    def partial(self, outcome: Outcome) -> Group:
+        """Return the revisions that have both changes that are undone and others that are not."""
+        left, found = {None, *outcome.written_later, *outcome.had_lease}, Group()
+        for revision, changes in groupby(self.changes(), itemgetter(0)):
+            if len({key in left for _, key, _ in changes}) == 2:
+                found.add(b"revision %d" % revision)
+        return found
 
 
 def has_lease(present: Pin, key: bytes) -> bool:

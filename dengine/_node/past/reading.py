@@ -17,6 +17,7 @@ from dengine._node.past.times import Timeline
 from dengine._system.unpatched import time_ns
 from dengine.errors import CompactedError, CorruptionError, RequestError, UnavailableError
 
+SECOND_MS = 1000  # times are shown in whole seconds
 END = 2**64 - 1  # as an index or a revision: as far as the log goes
 Progress = Callable[[int], None]  # is called with each number of bytes that was read
 
@@ -79,12 +80,12 @@ class Past:
         for archive in self.archives:
             time_ms, until = archive.timeline.time_of(revision)
             last = min(last, until)
-            if time_ms is not None:
-                return time_ms, last
+            if time_ms is not None:  # rounded up, so that the time that is shown includes it
+                return time_ms + -time_ms % SECOND_MS, last
         return None, last
 
     def revision_at(self, time_ms: int) -> int:
-        if time_ms > time_ns() // 1_000_000:
+        if time_ms > time_ns() // 1_000_000 + SECOND_MS:
             raise RequestError(
                 f"{shown(time_ms)} is in the future; for an earlier day, add its date"
             )
@@ -131,9 +132,10 @@ class Past:
         if sample := oldest.timeline.first_from(oldest.reach):
             time_ms, _ = sample
             known = f", and the oldest time is {shown(time_ms + 999)}"
+        advice = "for anything older, restore a backup into another directory"
         return CompactedError(
             f"{what} is before the past that is kept: the oldest revision is {oldest.reach}"
-            f"{known}; for anything older, restore a backup into another directory",
+            f"{known}; {advice if oldest.reach else 'give 0 for the empty store at the start'}",
             oldest.reach,
         )
 

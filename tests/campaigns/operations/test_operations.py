@@ -12,6 +12,7 @@ import pytest
 
 from tests.campaigns.chaos.ground import missing
 from tests.campaigns.operations import (
+    bad_deploy,
     closing,
     follow,
     handover,
@@ -42,6 +43,11 @@ def test_handover(tmp_path: Path, how: str) -> None:
     result = asyncio.run(handover.campaign(tmp_path, "DiskFirst", how, 1))
     assert result["violations"] == []
     assert result["writes"]
+
+
+def test_bad_deploy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bad_deploy, "BACKUPS", 4)
+    bad_deploy.run(tmp_path, scale=0.2)
 
 
 def test_closing(tmp_path: Path) -> None:
