@@ -153,6 +153,7 @@ operations: $(BUILT_TESTS) $(INSTALLED) ## test failover, bursts, steady load, s
 	$(RUN) -m tests.shared.readers
 	$(RUN) -m tests.shared.readers --cluster --faults 60
 	$(RUN) -m tests.shared.fuzzer
+	$(RUN) -m tests.campaigns.operations.bad_deploy
 	$(RUN) -m tests.campaigns.operations.handover
 	$(RUN) -m tests.campaigns.operations.isolate
 	$(RUN) -m tests.campaigns.operations.members

@@ -45,7 +45,9 @@ def measure(*arguments: object) -> tuple[float, float]:
     """Return the seconds of a Python process, and its peak memory in MiB."""
     began = time.perf_counter()
     null = subprocess.DEVNULL
-    with subprocess.Popen([sys.executable, *map(str, arguments)], stdout=null, stderr=null) as child:
+    with subprocess.Popen(
+        [sys.executable, *map(str, arguments)], stdout=null, stderr=null
+    ) as child:
         _, status, usage = os.wait4(child.pid, 0)
         child.returncode = status
     assert status == 0, arguments

@@ -160,7 +160,7 @@ def share(fd: int, path: str, held: contextlib.ExitStack) -> bool:
         fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
         raise LockedError(
-            f"{printable(path)} is open for writing, and only a closed store can be read in this way"
+            f"{printable(path)} is open for writing, and can be read this way only when closed"
         )._advise("close it first, or use dengine.connect in every process") from None
     except OSError as error:
         if error.errno not in (*UNSUPPORTED, errno.EBADF):

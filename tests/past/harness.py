@@ -22,7 +22,10 @@ def changes(*arguments):
     """Return the revision, key, old value and new value of each line of `dengine history`."""
     lines = map(json.loads, cli("history", "--json", *arguments, status=0).stdout.splitlines())
     return [
-        (x["revision"], *(x.get(name) and x[name].encode() for name in ("key", "previous", "value")))
+        (
+            x["revision"],
+            *(x.get(name) and x[name].encode() for name in ("key", "previous", "value")),
+        )
         for x in lines
     ]
 

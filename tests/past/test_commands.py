@@ -106,7 +106,10 @@ def secure(tmp_path_factory):
 
 def test_the_past_needs_the_backup_permission(secure, tmp_path):
     cluster, options = secure
-    health, endpoint = ("--health", health_of(cluster)), ("--endpoint", endpoints_of(cluster, "https"))
+    health, endpoint = (
+        ("--health", health_of(cluster)),
+        ("--endpoint", endpoints_of(cluster, "https")),
+    )
     for value in "deleted secret", "new":
         cli("put", "k", value, *endpoint, *options("write"), status=0)
     [(first, *_), _] = changes("--key", "k", "--since", 0, *health, *options("backup"))

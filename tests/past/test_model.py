@@ -139,7 +139,7 @@ def compare_node(cluster, i, model, rng):
         before = bases()
         try:
             return model.compare(rng, opening, "--health", health_of(cluster, i))
-        except (AssertionError, dengine.Error):
+        except (AssertionError, dengine.errors.Error):
             if bases() == before:
                 raise
 

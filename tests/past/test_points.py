@@ -47,7 +47,9 @@ def test_revisions_and_relative_times():
 
 
 def test_a_change_of_daylight_saving_time_names_both_readings():
-    with pytest.raises(ArgumentError, match=r"occurred twice.*02:30:00\+02:00 or .*02:30:00\+01:00"):
+    with pytest.raises(
+        ArgumentError, match=r"occurred twice.*02:30:00\+02:00 or .*02:30:00\+01:00"
+    ):
         point_of("2026-10-25T02:30")
     with pytest.raises(ArgumentError, match=r"was skipped.*01:30:00\+01:00 or .*03:30:00\+02:00"):
         point_of("2027-03-28T02:30")

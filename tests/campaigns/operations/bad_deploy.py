@@ -83,7 +83,7 @@ class Site:
                         db[key := b"load/%d" % (n % 1000)] = written[key] = b"%d" % n
                         if done.wait(0.002):
                             return
-                except dengine.Error as error:
+                except dengine.errors.Error as error:
                     errors.append(error)
 
         (thread := threading.Thread(target=write)).start()
