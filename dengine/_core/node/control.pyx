@@ -62,16 +62,20 @@ def drop_past(Driver driver not None, uint64_t index) -> bool:
     """
     cdef Core core = driver.core
     cdef uint64_t keep_bytes = driver.snapshots.keep_bytes
-    if core.failed is not None:
+    if driver.in_step or core.failed is not None:
         return False
-    core.checkpoint.keep_newest_only()
     driver.snapshots.keep_bytes = 0
     try:
+        core.checkpoint.keep_newest_only()
         driver.snapshots.compact(driver.last_us)
+    except InvariantError as error:
+        driver.stop(error)
+        raise
     finally:
         driver.snapshots.keep_bytes = keep_bytes
     return (core.log.first() > index and core.checkpoint.keep == core.checkpoint.base.index
-            and core.background.is_drained() and core.prealloc.allocator.is_drained())
+            and core.log.segments.dead_count == 0 and core.background.is_drained()
+            and core.prealloc.allocator.is_drained())
 
 
 def request_snapshot(Driver driver not None, bint is_missing=False) -> int:

@@ -205,6 +205,7 @@ cdef class Driver:
         elif is_due(core.prealloc.budget, written, now_us) and self.snapshots.needs_space(now_us):
             core.checkpoint.needs_space = True
             self.snapshots.begin_snapshot()
+            core.checkpoint.needs_space = False     # if it has not begun, a backup may come next
         return 0
 
     @cython.final
@@ -363,7 +364,7 @@ cdef class Driver:
         core.checkpoint.end(now_us)
         core.memory.trim_due_us = 0             # the values that only it kept are free now
         core.prealloc.budget.refresh()
-        if core.prealloc.full or not core.prealloc.budget.fits_two_snapshots(
+        if core.prealloc.has_full_disk() or not core.prealloc.budget.fits_two_snapshots(
                 self.snapshots.next_snapshot(), self.snapshots.segment_size()):
             core.checkpoint.keep_newest_only()
             core.checkpoint.retry_us = min(core.checkpoint.retry_us, now_us + FULL_RETRY_US // 4)
@@ -430,7 +431,8 @@ cdef class Driver:
         if disk_space != SPACE_AMPLE and core.raft.disk_space == SPACE_AMPLE:
             core.prealloc.full_count += 1
             self.full_us = now_us
-            core.checkpoint.keep_newest_only()
+            if core.prealloc.has_full_disk():       # not for a lack of descriptors
+                core.checkpoint.keep_newest_only()
             core.prealloc.budget.due_us = 0         # a snapshot may free space
             core.checkpoint.retry_us = 0            # even if the last one failed
         if disk_space == SPACE_NONE and core.single_node:

@@ -659,6 +659,8 @@ cdef object on_offer(Driver driver, int slot, const Frame *f, uint64_t now):
             or not (driver.membership.accepts_from(slot) and core.is_leader_link(slot))
             or offer.index <= core.raft.commit):
         return None
+    if core.prealloc.budget.refresh() < offer.size:     # installing it ends the past anyway
+        core.checkpoint.keep_newest_only()
     if core.transfer.on_offer(&offer, core.raft.commit, now):
         driver.snapshots.fetch_pieces(now)
     elif core.transfer.complete() and core.transfer.loader is None and not core.transfer.writing:

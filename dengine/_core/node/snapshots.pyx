@@ -102,13 +102,15 @@ cdef class Snapshots:
             budget.due_us = now_us + FULL_CHECK_US
             if budget.free > was_free and not core.prealloc.dropping_reserve:
                 core.prealloc.retry_us = 0              # space was freed, so the log can retry now
+        if core.prealloc.has_full_disk() or budget.rejected_record:
+            core.checkpoint.keep_newest_only()          # the past goes first
         if core.single_node and core.state.applied < core.checkpoint.replayed:
             budget.due_bytes = 0                        # decide before it serves; see is_starting
         if (core.checkpoint.writer is not None or now_us < core.checkpoint.retry_us
                 or core.state.applied <= core.checkpoint.base.index
                 or core.state.applied < min(core.checkpoint.replayed, core.log.last)):
             return False
-        if core.prealloc.full or budget.rejected_record:
+        if core.prealloc.has_full_disk() or budget.rejected_record:
             budget.rejected_record = False
             return self.frees_space(next)
         if core.single_node and is_log_near_bound(core):
@@ -213,7 +215,7 @@ cdef class Snapshots:
         if core.log.compact(core.checkpoint.keep, needed, 0 if core.prealloc.full else spare):
             core.raft.compact(core.log.first() - 1)
             invariant(core.log.first() <= core.checkpoint.keep + 1,
-                      "only entries that both snapshots cover are compacted")
+                      "only entries that all snapshots cover are compacted")
         return 0
 
     cdef int skip_to_snapshot(self, uint64_t to) except -1:

@@ -75,19 +75,17 @@ cdef class Checkpoint:
         cdef bytes path
         cdef uint64_t index
         cdef list kept, usable = [i for i in self.indexes if i + 1 >= first or i == self.base.index]
-        self.wait = WHOLE
+        self.wait = WHOLE + self.stagger
         for index in reversed(usable):
             if self.regular == 0 and first > 1:         # nothing older is left
                 self.keep = index
-            elif self.has_grown(index, segments.bytes_after(self.regular)
-                                - segments.bytes_after(index)):
+            elif was_regular(self, segments, index):
                 self.keep = self.regular
+                self.wait = WHOLE
             else:
                 continue
             self.regular = index
             self.regular_size = self.file_size(index)
-        if self.regular == 0:
-            self.wait += self.stagger
         kept = [i for i in usable if i in (self.base.index, self.regular, self.keep)]
         for name in self.damaged:
             path = self.directory + b"/" + name.encode()
@@ -122,7 +120,7 @@ cdef class Checkpoint:
         self.begun_live = live
         self.begun_regular = self.needs_space or self.has_grown(header.index,
                                                                 written - self.written)
-        self.requested = self.needs_space = False
+        self.requested = False
         kept = header.index, self.regular, self.regular if self.begun_regular else self.keep
         writer.open(self.io, self.directory, header, engine, cached_results, kv.pin())
         writer.old = [snapshot_name(i) for i in self.indexes if i not in kept]
@@ -154,12 +152,13 @@ cdef class Checkpoint:
         self.size = writer.size
         self.raw = writer.counted.raw_bytes
         self.header_crc = writer.header_crc
-        # A cleaner may have taken the regular one, or the past was dropped while this was written.
-        if self.begun_regular or (self.regular and self.regular not in self.indexes):
+        if self.begun_regular:
             if self.regular != writer.index:
                 self.keep = self.regular
             make_newest_regular(self)
             self.wait = WHOLE
+        elif self.regular and self.regular not in self.indexes:
+            make_newest_regular(self)           # a cleaner took it, or the past was just dropped
         if self.keep and self.keep not in self.indexes:
             self.keep = min(self.indexes)
         invariant(self.keep <= self.regular <= self.base.index,
@@ -167,12 +166,16 @@ cdef class Checkpoint:
         return 0
 
     cdef int keep_newest_only(self) except -1:
-        if self.base.index == 0 or not self.background.has_slots(SNAPSHOTS_KEPT):
+        if self.keep == self.base.index or not self.background.has_slots(SNAPSHOTS_KEPT):
+            return 0
+        if self.file_size(self.base.index) == 0:    # it has vanished, so a start needs the others
             return 0
         for index in self.indexes[1:]:
             self.remove(index)
         self.indexes = self.indexes[:1]
         self.keep = self.base.index
+        if self.regular != self.base.index:     # all nodes may have taken it at the same entry
+            self.wait = WHOLE + self.stagger
         make_newest_regular(self)
         return 0
 
@@ -220,6 +223,18 @@ cdef class Checkpoint:
         size = self.io.size(self.io.ctx, fd)
         self.io.close(self.io.ctx, fd)
         return max(size, 0)
+
+
+cdef bint was_regular(Checkpoint self, Segments segments, uint64_t index) noexcept:
+    """Return whether the snapshot at `index` is the regular one that follows `regular`.
+
+    That may come up to half an interval early, since unapplied entries count as growth, and a
+    single node keeps its log within a bound. It shows in a log that has gone on without another.
+    """
+    cdef uint64_t interval = max(self.bytes, self.regular_size) * self.wait // WHOLE
+    cdef uint64_t total = segments.bytes_after(self.regular)
+    cdef uint64_t grown = total - segments.bytes_after(index)
+    return self.has_grown(index, grown) or (total >= interval and grown >= interval // 2)
 
 
 cdef void make_newest_regular(Checkpoint self) noexcept:
