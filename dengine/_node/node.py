@@ -393,6 +393,9 @@ class Node:
         seconds = LAST_SNAPSHOT_S + status.next_snapshot(self.driver) / LAST_SNAPSHOT_BYTES_PER_S
         try:
             async with asyncio.timeout(seconds):
+                # One that is under way may have the last entry, but not the saved state.
+                while status.is_writing_snapshot(self.driver):  # noqa: ASYNC110
+                    await asyncio.sleep(TICK_S)
                 await self._write_snapshot(is_outdated=True)
         except (StorageError, TimeoutError) as error:
             log.warning("the state machines were not saved before closing: %r", error)

@@ -168,6 +168,10 @@ def is_starting(Driver driver not None) -> bool:
     return core.checkpoint.writer is not None and core.checkpoint.taken == 0
 
 
+def is_writing_snapshot(Driver driver not None) -> bool:
+    return driver.core.checkpoint.writer is not None and driver.core.failed is None
+
+
 def has_writes(Driver driver not None) -> bool:
     """Return whether a write that was submitted to this node still has no outcome."""
     cdef Core core = driver.core
