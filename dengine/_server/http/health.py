@@ -13,11 +13,12 @@ import time
 from collections.abc import AsyncGenerator, Callable, Mapping, Set
 from functools import partial
 from inspect import isawaitable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, BinaryIO
 
 from dengine._core.calls.engine import EngineBase
 from dengine._core.http.response import Problem, title
 from dengine._core.http.server import Connection, HttpServer
+from dengine._core.node import status
 from dengine._security.tls import EXPIRY_WARNING_S
 from dengine._security.tokens import redacted
 from dengine._server.gate.incidents import recent_refusals
@@ -35,9 +36,8 @@ from dengine._server.http.past import PastRoutes
 from dengine._server.http.ranges import flag
 from dengine._server.http.routes import Respond, Routes, Table
 from dengine._server.http.tokens import Tokens
-from dengine._server.past import catch_up
+from dengine._server.past import POLL_S, catch_up
 from dengine._server.route_table import HEALTH, protected
-from dengine._system.files import Files
 from dengine.errors import Error, OutcomeUnknownError, RequestError
 
 if TYPE_CHECKING:
@@ -265,16 +265,16 @@ class Health:
         """Stream the latest snapshot file."""
         if request.query:
             return Problem.NO_CHECK
-        path = self.node.newest_snapshot()
-        if not path:
+        if not self.node.newest_snapshot():
             return problem_response(
                 "this node has no snapshot yet; POST /admin/snapshot first", "no_snapshot", 503
             )
         try:
-            size = os.stat(path, dir_fd=self.node.files.fd).st_size
+            file = await open_newest_snapshot(self.node)
         except OSError as error:
             return problem_response(str(error), "no_snapshot", 503)
-        return Response(pieces(self.node.files, path), "application/octet-stream", size=size)
+        await anext(body := pieces(file))
+        return Response(body, "application/octet-stream", size=os.fstat(file.fileno()).st_size)
 
 
 def find(
@@ -292,10 +292,25 @@ def parse_node_id(name: str, text: str) -> int:
     return int(text)
 
 
-async def pieces(files: Files, path: str) -> AsyncGenerator[bytes, None]:
-    """Yield the file in pieces. All I/O, including close, runs in threads: the disk may be slow."""
-    file = await asyncio.to_thread(open, path, "rb", opener=files.open)
+async def open_newest_snapshot(node: Node) -> BinaryIO:
+    """The next one, as for another backup, deletes it just before it takes its place."""
+    while True:
+        path = node.newest_snapshot()
+        try:
+            return await asyncio.to_thread(open, path, "rb", opener=node.files.open)
+        except FileNotFoundError:
+            if path == node.newest_snapshot() and not status.is_writing_snapshot(node.driver):
+                raise
+        await asyncio.sleep(POLL_S)
+
+
+async def pieces(file: BinaryIO) -> AsyncGenerator[bytes, None]:
+    """Yield the file in pieces. All I/O, including close, runs in threads: the disk may be slow.
+
+    The first is empty. Once that is taken, the file is closed even if nobody reads on.
+    """
     try:
+        yield b""
         while piece := await asyncio.to_thread(file.read, PIECE):
             yield piece
     finally:
