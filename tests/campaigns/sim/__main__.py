@@ -13,6 +13,7 @@ A run has one node, or three to seven. These things happen to them:
 - Processes are killed, paused, stopped or lose power.
 - Links are cut in one or both directions. Frames are lost, duplicated, reordered or damaged.
 - Disks fill up, tear writes, fail fsyncs, and keep or lose each unsynced sector independently.
+- Snapshots are requested as for a backup, and the past is dropped.
 - Clients write, read, watch, take locks and run state machine commands.
 - In a quarter of the seeds, a second cluster has the same cluster ID and node IDs (neighbor.py).
 - In a quarter of the seeds, the nodes stay at cluster version 1 like those of 0.9, and restart as

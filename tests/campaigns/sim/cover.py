@@ -71,6 +71,8 @@ EXPECTED = (
     "start: from a snapshot",
     "snapshot taken",
     "snapshot failed",
+    "snapshot requested",
+    "past dropped",
     "snapshot installed",
     "log compacted",
     "segment recycled",

@@ -154,6 +154,15 @@ def add_faults(p: Plan, r: random.Random) -> None:
         at += r.expovariate(1 / every)
 
 
+def add_snapshots(p: Plan, r: random.Random) -> None:
+    """Add backups, and requests to drop the past."""
+    for kind in ("backup", "drop past"):
+        for _ in range(r.choice((0, 3, 20))):
+            at, target = r.randrange(p.load_ms), r.randrange(-1, p.nodes + p.spare)
+            p.faults.append(Fault(at, kind, target, r.randrange(1 << 20), r.randrange(1, 300)))
+    p.faults.sort(key=lambda f: f.at_ms)
+
+
 def plan(seed: int, **fixed: Any) -> Plan:
     """Return the plan for a seed. `fixed` overrides fields before others are derived from them."""
     r = random.Random(seed)
@@ -216,6 +225,7 @@ def plan(seed: int, **fixed: Any) -> Plan:
     p.neighbor = fixed.get("neighbor", r.random() < 0.25)
     if p.options["idempotency_retention_ms"] >= 20_000:  # the least that users can set
         p.late_writes = fixed.get("late_writes", r.choice((0, 0, 0, 0, 1, 1)))
+    add_snapshots(p, r)
     return p
 
 

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Any
 
 import tests.support.assertions  # noqa: F401
-from dengine._core.node import status
+from dengine._core.node import control, status
 from dengine.errors import StorageError
 from tests.campaigns.sim import history
 from tests.campaigns.sim.checks import Violation
@@ -46,6 +46,8 @@ MILD = {
     "transfer",
     "add",
     "promote",
+    "backup",
+    "drop past",
 }
 RETRY_MS = 50  # between attempts at an operator action
 RESTART_MS = 1000  # the delay of a supervisor
@@ -389,6 +391,24 @@ class Run:
             c.lose_meta(node, fault.other // 4 % (8 * SLOT), bool(fault.other & 2))
             self.without_meta = node
             self._boot_in(node, fault.for_ms)
+
+    def _backup(self, node: int, _: Fault) -> None:
+        if self._alive(node):
+            self.cluster.count("snapshot requested")
+            control.request_snapshot(self.cluster.nodes[node].driver)
+
+    def _drop_past(self, node: int, fault: Fault) -> None:
+        """Take the steps of `dengine compact`, but go on whether or not the snapshot is done."""
+
+        def drop() -> None:
+            if self._alive(node) and control.drop_past(c.nodes[node].driver, 0):
+                c.count("past dropped")
+
+        c = self.cluster
+        if self._alive(node):
+            control.start_segment(c.nodes[node].driver)
+            self._backup(node, fault)
+            c.at(fault.for_ms * MS, drop)
 
     def _transfer(self, node: int, fault: Fault) -> None:
         """Transfer leadership to the most advanced voter, or to any node.
