@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dengine._core.node import control
 from tests.campaigns.sim import history
 
 SECOND = 1_000_000
@@ -27,6 +28,13 @@ def converge(cluster):
 def followers(cluster):
     leader = cluster.leader()
     return [i for i in range(len(cluster.nodes)) if i != leader]
+
+
+def drop_past(c, node):
+    """Take a snapshot, and delete the older ones and the segments that it covers."""
+    control.request_snapshot(c.nodes[node].driver)
+    c.run_for(SECOND)
+    control.drop_past(c.nodes[node].driver, 0)
 
 
 def write(c, n, *, node=0, size=500, prefix=b"k"):

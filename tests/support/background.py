@@ -1,12 +1,23 @@
 """Waits for the work that a node in this process does in the background."""
 
 from dengine import Engine, Store
-from dengine._core.node import status
+from dengine._core.node import control, status
 from dengine.cli.fsck.scan import scan_directory
 from tests.campaigns.sim.workers import are_idle
 from tests.support.cluster import eventually
 
 WAIT_S = 20.0
+
+
+def drop_past(store: Store) -> None:
+    """Take a snapshot, and keep only that and the log after it, which may begin in mid-segment."""
+    store.snapshot()
+    settle(store)
+    eventually(
+        "the old files are deleted",
+        lambda: (store._tick(), control.drop_past(store._driver, 0))[1],
+        WAIT_S,
+    )
 
 
 def settle(db: Store | Engine) -> None:

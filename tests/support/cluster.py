@@ -429,6 +429,11 @@ class Cluster:
         )
 
     # ------------------------------------------------------------ requests to node i
+    def compact(self, i: int) -> None:
+        """Leave the node only a snapshot, which a peer that lags behind it then needs."""
+        answer = request(self.nodes[i].health, "POST", "/admin/compact", timeout=120)
+        assert answer.status == 200, answer
+
     def put(self, i: int, key: str, value: str, timeout: float = 10.0) -> Answer:
         return put(self.nodes[i].http, key, value, timeout)
 

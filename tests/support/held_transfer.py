@@ -105,9 +105,7 @@ def fill(cluster: Cluster) -> None:
     for key in range(KEYS):
         value = os.urandom(VALUE_BYTES)
         assert request(cluster.nodes[leader].http, "PUT", f"/kv/{key}", value).status == 200
-        if key >= KEYS - 2:
-            assert request(cluster.nodes[leader].health, "POST", "/admin/snapshot").status == 200
-    eventually("the log is compacted", lambda: state(cluster, leader)["first"] > 1, WAIT_S)
+    cluster.compact(leader)
 
 
 def replace_until_held(cluster: Cluster) -> None:
