@@ -11,6 +11,7 @@ from dengine.errors import CorruptionError
 from tests.campaigns.torture.directories import contents, fill, small_store
 from tests.cli.invoke import dengine as run
 from tests.released.make import unpacked
+from tests.support.background import drop_past
 
 PUTS = 120
 JUMP = 1_000_000_000
@@ -133,7 +134,7 @@ def test_repair_of_an_outdated_meta(directory: Path, tmp_path: Path) -> None:
 
 def test_repair_falls_back_to_the_older_snapshot_when_the_log_is_gone(directory: Path) -> None:
     with dengine.open(directory) as store:
-        store.snapshot()
+        drop_past(store)
         before = dict(store.items())
         store["later"] = "1"
         store.snapshot()
@@ -176,9 +177,10 @@ def test_repair_rebuilds_meta(directory: Path, damage: Callable[[Path], None], s
     """The log and snapshots identify the node. The voters may be recorded only in a snapshot."""
     if saved:
         with small_store(directory, "DiskFirst") as store:
-            for _ in range(2):
-                store.snapshot()
-                fill(store, PUTS, 60)
+            drop_past(store)
+            fill(store, PUTS, 60)
+            store.snapshot()
+            fill(store, PUTS, 60)
         with small_store(directory, "DiskFirst"):
             pass
         assert not (directory / "log" / f"{1:016x}.seg").exists()

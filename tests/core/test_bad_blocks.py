@@ -8,7 +8,7 @@ import pytest
 
 from dengine._core.node import control
 from tests.campaigns.sim.nodes import PATH
-from tests.core.clusters import SECOND, followers, write
+from tests.core.clusters import SECOND, drop_past, followers, write
 
 
 @pytest.fixture
@@ -43,12 +43,11 @@ def test_corrupt_newest_snapshot_is_replaced(make, offset, idle):
     cluster."""
     c, leader, lagging = make()
     write(c, 200, node=leader)
-    for _ in range(2):
-        control.request_snapshot(c.nodes[leader].driver)
-        c.run_for(SECOND)
-        write(c, 5 * (not idle), node=leader)
-        if idle and len(c.snapshots(leader)) == 1:
-            write(c, 1, node=leader)
+    drop_past(c, leader)
+    write(c, 1 if idle else 5, node=leader)
+    control.request_snapshot(c.nodes[leader].driver)
+    c.run_for(SECOND)
+    write(c, 5 * (not idle), node=leader)
     assert c.first(leader) > 30
     path = f"{PATH}/snapshot/{c.snapshots(leader)[-1]}"
     size = len(c.nodes[leader].disk.read(path))

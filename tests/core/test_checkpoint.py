@@ -102,13 +102,16 @@ def test_compaction_during_a_catch_up_read(make):
     node = lagging_follower(c)
     leader = c.leader()
     for wait in range(0, 4 * MS, 100):  # at every point of the read
-        c.boot(node)
-        c.run_for(wait)
-        control.request_snapshot(c.nodes[leader].driver)
-        write(c, 10, node=leader)
         control.request_snapshot(c.nodes[leader].driver)
         c.run_for(SECOND)
+        first = c.first(leader)
+        c.boot(node)
+        c.run_for(wait)
+        control.drop_past(c.nodes[leader].driver, 0)
+        write(c, 10, node=leader)
+        c.run_for(SECOND)
         assert c.states()[leader]["role"] == "leader"
+        assert c.first(leader) > first
         c.kill(node)
         write(c, 40, node=leader)
 

@@ -1,4 +1,4 @@
-"""Two snapshots follow the deletion of most data, so that its files go and no start loads it."""
+"""A snapshot follows the deletion of most data, so that no start loads it."""
 
 import gc
 from contextlib import closing
@@ -9,7 +9,8 @@ import pytest
 
 from dengine._core.node import control
 from tests.campaigns.sim.cluster import Cluster
-from tests.core.clusters import SECOND, converge, followers, wait_for, write
+from tests.core.clusters import SECOND, converge, drop_past, followers, wait_for, write
+from tests.core.transfers import SNAPSHOTS
 
 KIB, MS = 1 << 10, 1000
 OPTIONS = {"shrink_bytes": 100 * KIB, "segment_bytes": 32 * KIB, "snapshot_keep_bytes": 0}
@@ -21,13 +22,16 @@ def value_of(n):
 
 
 def fill(c, node=0):
-    """Write the keys, and take a snapshot of them on every node."""
+    """Write the keys, and leave every node only a snapshot of them."""
     for n in range(KEYS):
         assert wait_for(c, c.put(node, b"k%02d" % n, value_of(n))) == [0]
     c.run_for(300 * MS)
     for each in c.nodes:
         control.request_snapshot(each.driver)
     c.run_for(SECOND)
+    for each in c.nodes:
+        control.drop_past(each.driver, 0)
+    c.run_for(300 * MS)
     return c
 
 
@@ -44,29 +48,43 @@ def is_small(c, node):
     return max(snapshots) < 60 * KIB and sum(sizes(c, node, ".seg")) < 200 * KIB
 
 
+def newest_is_small(c, node):
+    return len(c.nodes[node].disk.read(f"{SNAPSHOTS}/{c.snapshots(node)[-1]}")) < 60 * KIB
+
+
 def taken(c, node=0):
     return c.states()[node]["counters"]["snapshots_taken"]
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_an_idle_node_drops_the_files_of_deleted_data(stage, nodes):
+def test_an_idle_node_takes_one_and_keeps_the_deleted_data_as_its_past(stage, nodes):
     delete(c := fill(stage(nodes, **OPTIONS)))
     c.run_for(4900 * MS)
     assert [taken(c, node) for node in range(nodes)] == [1] * nodes
     c.run_for(6 * SECOND)
     for node in range(nodes):
-        assert (taken(c, node), len(c.snapshots(node)), is_small(c, node)) == (3, 2, True)
+        assert (taken(c, node), len(c.snapshots(node)), newest_is_small(c, node)) == (2, 2, True)
     last = c.states()[0]["last"]
     c.run_for(20 * SECOND)
-    assert (c.states()[0]["last"], taken(c)) == (last, 3)
+    assert (c.states()[0]["last"], taken(c)) == (last, 2)
+    for node in range(nodes):
+        assert not is_small(c, node)
+        drop_past(c, node)
+        c.run_for(SECOND)
+        assert is_small(c, node)
     converge(c)
 
 
-def test_later_snapshots_are_staggered_again(stage):
-    """The snapshots after a deletion have nearly the same index on all nodes."""
-    delete(c := fill(stage(3, snapshot_entries=100, **OPTIONS)))
-    c.run_for(11 * SECOND)
-    assert [taken(c, node) for node in range(3)] == [3] * 3
+@pytest.mark.parametrize("restart", [False, True])
+def test_later_snapshots_are_staggered_again(stage, restart):
+    """Nodes that drop their past together are left with snapshots of nearly the same index."""
+    write(c := stage(3, snapshot_entries=100, **OPTIONS), 200)
+    for node in range(3):
+        drop_past(c, node)
+        c.run_for(SECOND)
+    for node in (1, 2) * restart:
+        c.stop(node), c.boot(node)
+    assert len({state["snapshot"] for state in c.states()}) == 1
     write(c, 300)
     c.run_for(SECOND)
     first, second, third = sorted(state["snapshot"] % 100 for state in c.states())
@@ -78,7 +96,7 @@ def test_expiry_counts_as_a_deletion(make):
     puts = [{"put": {"key": b"k%d" % n, "value": value_of(n), "ttl": 2}} for n in range(KEYS)]
     assert wait_for(c, c.txn(0, [], puts, [])) == [0]
     c.run_for(8 * SECOND)
-    assert (taken(c), max(sizes(c, 0, "/snapshot/")) < 10 * KIB) == (2, True)
+    assert (taken(c), max(sizes(c, 0, "/snapshot/")) < 10 * KIB) == (1, True)
 
 
 @pytest.mark.parametrize(("first", "shrink_bytes"), [(KEYS // 2, 100 * KIB), (0, 500 * KIB)])
@@ -98,13 +116,13 @@ def test_a_queue_that_fills_again_takes_no_snapshot(stage):
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_a_start_takes_them_at_once(stage, nodes):
+def test_a_start_takes_it_at_once(stage, nodes):
     delete(c := fill(stage(nodes, **OPTIONS)))
     node = nodes - 1
     c.run_for(300 * MS)
     c.stop(node), c.boot(node)
     c.run_for(2 * SECOND)
-    assert is_small(c, node)
+    assert newest_is_small(c, node)
 
 
 def test_a_snapshot_that_does_not_fit_is_retried_rarely(stage):
@@ -115,12 +133,12 @@ def test_a_snapshot_that_does_not_fit_is_retried_rarely(stage):
     assert 1 <= c.states()[0]["counters"]["snapshots_failed"] <= 3
 
 
-def test_a_start_takes_the_second_if_that_is_missing(stage):
+def test_a_start_takes_no_second_one(stage):
     delete(c := fill(stage(1, **OPTIONS)))
     assert c.run_until(lambda: taken(c) == 2, 10 * SECOND)
     c.kill(0), c.boot(0)
     c.run_for(2 * SECOND)
-    assert is_small(c, 0)
+    assert (taken(c), len(c.snapshots(0)), newest_is_small(c, 0)) == (0, 2, True)
 
 
 def test_a_new_node_is_not_sent_the_deleted_data(make):
@@ -129,6 +147,7 @@ def test_a_new_node_is_not_sent_the_deleted_data(make):
     wait_for(c, *(c.put(c.leader(), b"k%02d" % n, value_of(n + KEYS)) for n in range(KEYS)))
     delete(c, node=c.leader())
     c.run_for(12 * SECOND)
+    control.drop_past(c.nodes[c.leader()].driver, 0)
     c.boot(away)
     converge(c)
     c.run_for(3 * SECOND)
@@ -165,12 +184,14 @@ def test_a_crash_at_any_step_loses_nothing(nodes, strategy, free_bytes, power):
             c.run_for(250 * MS)  # now it is synced, also with MemFirst
             for _ in range(steps):
                 c.step()
+                if taken(c) > 1:
+                    control.drop_past(c.nodes[0].driver, 0)
             was_complete = is_small(c, 0)
             c.kill(0, power)
             c.boot(0)
             c.run_for(4 * SECOND)
             assert c.items(0) == expected, steps
-            assert max(sizes(c, 0, "/snapshot/")) < 60 * KIB, steps
+            assert newest_is_small(c, 0), steps
         if was_complete:
             break
         assert steps < 3000

@@ -425,7 +425,7 @@ def test_sort_names() -> None:
         "000000000000000f.snap",
         "0000000000000001.snap",
     ]
-    assert stale == ["000000000000000f.snap", "0000000000000001.snap", "0000000000000009.snap.new"]
+    assert stale == ["0000000000000009.snap.new"]
     assert sort_names([]) == ([], [])
 
 

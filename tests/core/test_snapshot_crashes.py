@@ -12,7 +12,7 @@ from dengine.errors import CorruptionError, InvariantError, StorageError
 from tests.campaigns.sim.bench_snapshot import WriterBench, remove_names
 from tests.campaigns.sim.cluster import Cluster
 from tests.campaigns.sim.disk import Disk
-from tests.core.clusters import SECOND, followers, wait_for, write
+from tests.core.clusters import SECOND, drop_past, followers, wait_for, write
 from tests.core.small_snapshots import FRAME_HEADER, NAME, NEW, PAGE, loaded, store_of
 
 CALLS = ("open", "write", "sync", "drop", "size", "read", "rename", "sync_dir")
@@ -188,10 +188,8 @@ def test_log_is_deleted_only_after_the_snapshot_name_is_durable(seed: int) -> No
         write(c, 5, node=leader)
         c.kill(node)
         write(c, 200, node=leader)
-        for _ in range(3):
-            write(c, 5, node=leader)
-            control.request_snapshot(c.nodes[leader].driver)
-            c.run_for(SECOND)
+        drop_past(c, leader)
+        assert c.first(leader) > 100, "the node needs the snapshot"
         before = c.snapshots(node)
         for nth in range(1, 9):  # other directory syncs may come first
             c.boot(node)

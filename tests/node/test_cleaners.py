@@ -7,9 +7,11 @@ import pytest
 
 import dengine
 from dengine._node.datadir import Setup
+from dengine._server import past
 from dengine.errors import StorageError
 from tests.contract.blocking import Blocking, loop_in_thread, run
-from tests.support.cluster import Cluster, eventually, request
+from tests.support.background import drop_past
+from tests.support.cluster import Cluster, eventually
 from tests.support.engines import WAIT_S
 
 pytestmark = pytest.mark.long
@@ -78,7 +80,7 @@ def after_a_crash(data):
     return None
 
 
-def survive(data, put, snapshot):
+def survive(data, put, compact):
     """Delete each kind in turn. Return what the node must have stored."""
     expected = {}
 
@@ -96,12 +98,12 @@ def survive(data, put, snapshot):
 
     for kind in KINDS:
         write(f"before {kind}")
-        snapshot()  # this one and the next also recycle segments that were deleted
+        compact()  # this one and the next also recycle segments that were deleted
         write(f"just before {kind}")
         clean(data, kind)
         write(f"after {kind}")
         eventually(f"a crash after {kind} is safe", is_safe, WAIT_S)
-        snapshot()
+        compact()
     return expected
 
 
@@ -117,24 +119,24 @@ def often(monkeypatch, tmp_path):
 
 @contextmanager
 def opened(way, data, strategy="DiskFirst"):
-    """Yield functions that put a key and take a snapshot."""
+    """Yield functions that put a key and leave only a new snapshot."""
     if way == "Engine":
         engine = dengine.Engine.open(
             data, loop="current", overrides={"raft.persistence.strategy": strategy}
         )
         with loop_in_thread() as loop, Blocking(engine, loop) as db:
-            yield db.put, lambda: run(loop, engine._node.take_snapshot)
+            yield db.put, lambda: run(loop, lambda: past.compact(engine._node, engine))
     else:
         with dengine.open(data, shared=way == "shared", strategy=strategy) as db:
-            yield db.put, db.snapshot
+            yield db.put, lambda: db._call("compact") if way == "shared" else drop_past(db)
 
 
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
 @pytest.mark.parametrize("way", ["Store", "Engine", "shared"])
 def test_store_keeps_running(tmp_path, often, way, strategy):
     data = tmp_path / "data"
-    with opened(way, data, strategy) as (put, snapshot):
-        expected = survive(data, put, snapshot)
+    with opened(way, data, strategy) as (put, compact):
+        expected = survive(data, put, compact)
     assert stored(data) == expected
 
 
@@ -142,12 +144,9 @@ def test_server_keeps_running(tmp_path, often):
     def put(key, value):
         assert cluster.put(1, key, value).status == 200
 
-    def snapshot():
-        assert request(node.health, "POST", "/admin/snapshot").status == 200
-
     with Cluster(tmp_path, 1) as cluster:
         node = cluster.nodes[1]
-        expected = survive(node.data, put, snapshot)
+        expected = survive(node.data, put, lambda: cluster.compact(1))
         assert cluster.terminate(1) == 0
     assert stored(node.data) == expected
 

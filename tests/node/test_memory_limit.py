@@ -132,10 +132,7 @@ def test_engine_never_reads_a_gap_while_it_loads_a_snapshot_in_place(
         cluster.terminate(follower)
         for key in [*range(40), "new"]:
             assert cluster.put(leader, f"{key}", "x" * 500_000).status == 200
-            if key in (38, "new"):
-                assert (
-                    request(cluster.nodes[leader].health, "POST", "/admin/snapshot").status == 200
-                )
+        cluster.compact(leader)
         run(follow(cluster, follower))
 
 

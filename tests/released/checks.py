@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import defaultdict
 from pathlib import Path
 from typing import Any
 
@@ -26,7 +27,7 @@ def check_mixed_cluster(tmp_path: Path, released: Path, majority: str, strategy:
     ) as cluster:
         results = fill_cluster(cluster)["results"]
         assert isinstance(results, dict)
-        installed = 0.0
+        installed: defaultdict[Path, float] = defaultdict(float)
         for to in (1, 2, 3):
             leader = cluster.wait_leader()
             if leader != to:
@@ -36,7 +37,9 @@ def check_mixed_cluster(tmp_path: Path, released: Path, majority: str, strategy:
             cluster.kill(away)
             for n in range(30):
                 assert cluster.put(to, f"{to}/{n}", "x" * 50_000).status == 200
-            for _ in range(2):  # compacts the log up to the older snapshot
+            if cluster.trees[to] != versions.OLD:
+                cluster.compact(to)
+            for _ in range(2):  # 0.10 compacts the log up to the older snapshot
                 assert request(cluster.nodes[to].health, "POST", "/admin/snapshot").status == 200
                 assert cluster.put(to, "between", "v").status == 200
             cluster.trees[away] = one if cluster.trees[away] == two else two
@@ -44,8 +47,8 @@ def check_mixed_cluster(tmp_path: Path, released: Path, majority: str, strategy:
             cluster.wait_caught_up(away)
             check_contents(cluster, away, results)
             assert cluster.get(away, f"{to}/29", "eventual").status == 200
-            installed += cluster.metrics(away)["snapshots_installed"]
-    assert installed, "no snapshot was transferred between the versions"
+            installed[cluster.trees[to]] += cluster.metrics(away)["snapshots_installed"]
+    assert installed[two], "the version that led first has sent no snapshot"
 
 
 def summary_of(tree: Path, directory: Path, strategy: str) -> tuple[Known, list[int]]:

@@ -174,11 +174,10 @@ class Run:
         others = [node.data for i, node in self.cluster.nodes.items() if i != self.follower]
         with ExitStack() as stack:
             stores = [stack.enter_context(dengine.connect(each)) for each in others]
-            for puts in (30, 6, 6):  # the first are more than the follower's socket takes
-                for _ in range(puts):
-                    stores[0]["filler"] = os.urandom(500_000)
-                for each in stores:
-                    each.snapshot()
+            for _ in range(42):  # more than the follower's socket takes
+                stores[0]["filler"] = os.urandom(500_000)
+            for each in stores:
+                each._call("compact", timeout=WAIT_S)
 
 
 def campaign(root, faults, seed, in_cluster):

@@ -251,10 +251,8 @@ def test_installed_snapshot_is_seen(tmp_path):
             with paused(node_pid(node_of(follower, cluster).data)):
                 await fill(leader, 30)  # more than the follower's socket takes
                 await leader.put("k", "new")
-                for _ in range(2):  # the log is kept for the older of two snapshots
-                    await fill(leader, 6)
-                    for each in (leader, third):
-                        await each._call("snapshot")
+                for each in (leader, third):
+                    await each._call("compact")
             await follower.get("other", consistency="linearizable")
             assert follower.status()["counters"]["snapshots_installed"] > 0
             with paused(node_pid(node_of(follower, cluster).data)):

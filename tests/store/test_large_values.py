@@ -136,9 +136,8 @@ def test_cluster_under_load(tmp_path):
                 assert await client.get("blocking") == LARGEST
 
         asyncio.run(put())
-        for _ in range(2):  # the log before the older snapshot is removed
-            assert request(cluster.nodes[leader].health, "POST", "/admin/snapshot").status == 200
-            assert cluster.put(leader, "between", "v").status == 200
+        cluster.compact(leader)
+        assert cluster.put(leader, "after", "v").status == 200
         cluster.start(lagging)
         with dengine.Client(urls[lagging], timeout=30) as client:
             eventually(

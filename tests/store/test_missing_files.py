@@ -14,6 +14,7 @@ import dengine
 from dengine.cli import root
 from dengine.errors import CorruptionError, NoSpaceError, StorageError
 from tests.shared.processes import kill, node_pid
+from tests.support.background import drop_past
 from tests.support.cluster import eventually
 from tests.support.engines import WAIT_S, run, three, until
 
@@ -30,7 +31,7 @@ def errors(caplog, monkeypatch):
 def fill(db, snapshots=0):
     for turn in range(snapshots + 1):
         if turn:
-            db.snapshot()
+            db.snapshot() if turn == snapshots else drop_past(db)
         for key, value in DATA.items():
             db[key] = value
 

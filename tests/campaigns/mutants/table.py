@@ -1488,9 +1488,11 @@ MUTANTS = {
         ("tests/shared/test_direct.py::test_overdue_key_is_not_read",),
     ),
     1435: Mutant(
-        "the previous snapshot keeps the deleted data",
+        "a backup or a deletion shortens the past",
         "Snapshots",
-        ("tests/core/test_shrinking.py::test_an_idle_node_drops_the_files_of_deleted_data",),
+        (
+            "tests/past/test_reach.py::test_other_snapshots_change_neither_the_reach_nor_the_regular_ones",
+        ),
     ),
     1436: Mutant(
         "the loader trusts the header's number of keys",

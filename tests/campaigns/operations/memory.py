@@ -178,11 +178,10 @@ class Run:
         self.in_parallel(delete)
 
     def transfer(self, follower: int) -> None:
-        for _ in range(2):  # the log is kept back to the older snapshot
-            self.delete([max(self.versions)])
-            for node in self.cluster.alive():
-                self.cluster.wait_caught_up(node, WAIT_S)
-                self.snapshot(node)
+        self.delete(sorted(self.versions)[-2:])
+        for node in self.cluster.alive():
+            self.cluster.wait_caught_up(node, WAIT_S)
+            self.cluster.compact(node)
         self.start(follower)
         self.cluster.wait_caught_up(follower, WAIT_S)
         if not eventually("metrics", lambda: self.cluster.metrics(follower), WAIT_S)[

@@ -4,7 +4,8 @@
 
 Callers write values of changing sizes, contend for a lock, watch and reconnect. No call may fail.
 Meanwhile the data grows by 400 MiB again and again, which is then deleted or expires. Each time,
-the nodes must return memory and disk space. Usage is sampled in between, while the data is small.
+the nodes must return memory, and disk space when told to drop the past. Usage is sampled in
+between, while the data is small.
 
 The peaks of memory, disk space and descriptors in the last third of the run must be those of the
 second third, and so must the lowest memory. The first third is for logs and histories to fill,
@@ -41,7 +42,7 @@ PAUSE_S, SAMPLE_S, WAIT_S = 0.002, 0.5, 30
 BULK_MIB = 400
 BATCH_BYTES = 512 << 10
 BULK_SIZES = (1024, 65_536, 4096)  # the size of its values, in successive cycles
-SETTLE_S = 15  # for the last snapshots after a deletion
+SETTLE_S = 15  # for memory to be returned after a deletion
 SMALL_S = 60  # how long the data stays small in each cycle
 GROWTH = 1.05
 SLACK = {
@@ -110,7 +111,8 @@ def growing(figures):
 
 
 def grow_and_shrink(db, nodes, cycle):
-    """Add the bulk and remove it. Each node must return half of its size, in memory and on disk."""
+    """Add the bulk and remove it. Each node must return half of its size in memory, and on disk
+    once it has dropped its past."""
     size = BULK_SIZES[cycle % len(BULK_SIZES)]
     for keys in bulk_keys(size):
         db.update({key: os.urandom(size) for key in keys})
@@ -124,7 +126,12 @@ def grow_and_shrink(db, nodes, cycle):
         db.delete_range("bulk/")
     eventually("the bulk is gone", lambda: db.count("bulk/", limit=1) == 0, WAIT_S)
     for node, before in zip(nodes, large, strict=True):
-        eventually(f"{node} has shrunk from {before}", partial(has_shrunk, node, before), WAIT_S)
+        for kind in ("memory MiB", "disk MiB"):
+            if kind == "disk MiB":
+                with dengine.connect(node[1]) as local:
+                    local._call("compact", timeout=WAIT_S)
+            shrunk = partial(has_shrunk, node, kind, before)
+            eventually(f"{node} has shrunk from {before}", shrunk, WAIT_S)
 
 
 def bulk_keys(size):
@@ -133,9 +140,8 @@ def bulk_keys(size):
         yield [f"bulk/{batch}/{n}" for n in range(BATCH_BYTES // size)]
 
 
-def has_shrunk(node, before):
-    now = usage(*node)
-    return all(now[kind] < before[kind] - BULK_MIB / 2 for kind in ("memory MiB", "disk MiB"))
+def has_shrunk(node, kind, before):
+    return usage(*node)[kind] < before[kind] - BULK_MIB / 2
 
 
 def sample(users, callers, seconds, resize):

@@ -22,7 +22,7 @@ from dengine.cli.fsck.scan import scan_directory
 from dengine.store import Store
 from tests.campaigns.sim.disk import Disk
 from tests.campaigns.torture.start import PATH, digests, records_of, start
-from tests.support.background import settle
+from tests.support.background import drop_past, settle
 from tests.support.cluster import eventually
 
 SEGMENT = 16 << 10  # bytes: the header, the watermarks and one page of records
@@ -81,7 +81,7 @@ def contents(path: Path) -> dict[str, bytes]:
 def read_files(path: Path) -> dict[str, bytes]:
     files = [
         path / "meta",
-        *sorted(f for f in (path / "log").iterdir() if f.name != "reserve"),
+        *sorted((path / "log").glob("*.seg*")),
         *sorted((path / "snapshot").iterdir()),
     ]
     return {f"{PATH}/{file.relative_to(path)}": file.read_bytes() for file in files}
@@ -129,15 +129,11 @@ def compacted(path: Path, strategy: config.Strategy, puts: int) -> dict[str, byt
     with small_store(path, strategy) as store:
         fill(store, 0, puts)
         whole = contents(path)
-        store.snapshot()
+        drop_past(store)
         fill(store, puts, 2)
         store.snapshot()
         fill(store, puts + 2, 2)
-        eventually(
-            "the log is compacted",
-            lambda: (store._driver.run(), status.report(store._driver)["first"] > 1)[1],
-            WAIT_S,
-        )
+        assert status.report(store._driver)["first"] > 1
     eventually(
         "the first segment is deleted",
         lambda: f"{PATH}/log/{1:016x}.seg" not in contents(path),
