@@ -220,8 +220,7 @@ class Store(LocalStore, BaseStore):
     def _after_write(self, idle_revision: int) -> float:
         self._directory.times.note_after_idle(idle_revision, position(self._driver)["revision"])
         self._directory.write_times()
-        self._directory.missing_files.check_if_due(self._driver)
-        return PERIOD_MS / 1000
+        return min(self._directory.missing_files.check_if_due(self._driver), PERIOD_MS / 1000)
 
     def close(self) -> None:
         """Sync pending writes and close the store. Idempotent."""
