@@ -270,6 +270,8 @@ def open_snapshot(directory: str, allow_stale: bool) -> BinaryIO:
                 shared.count(limit=1)  # a linearizable read makes the node catch up
             except errors.UnavailableError:
                 report_stale(directory, allow_stale)
+            with suppress(FileNotFoundError):  # the snapshot of another backup has replaced it
+                return open(shared.snapshot(), "rb")
             return open(shared.snapshot(), "rb")
     with open_store(directory) as (data_dir, store):
         saving = SnapshotRequest(store._driver, data_dir.files)

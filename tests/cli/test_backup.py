@@ -604,14 +604,14 @@ def test_only_one_of_two_recovered_nodes_serves(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_deleted_prefix_is_recovered_as_the_manual_says(tmp_path, monkeypatch):
-    [block] = [each for each in blocks(ROOT / "docs/backup.md") if "./scratch" in each.code]
+    [block] = [each for each in blocks(ROOT / "docs/undo.md") if "./scratch" in each.code]
     monkeypatch.chdir(tmp_path)
     cluster = Cluster(tmp_path, 1)
     with cluster, dengine.Client(url := f"127.0.0.1:{cluster.nodes[1].http}") as db:
-        db.update({"orders/1": "tea", "orders/2": "milk", "stock/1": "old"})
+        db.update({"flags/1": "tea", "flags/2": "milk", "stock/1": "old"})
         run("backup", f"127.0.0.1:{cluster.nodes[1].health}", "dengine.backup", status=0)
-        db.delete_range(prefix="orders/")
-        db.update({"orders/3": "new", "stock/1": "new"})
+        db.delete_range(prefix="flags/")
+        db.update({"flags/3": "new", "stock/1": "new"})
         script = f'set -e; dengine() {{ "{sys.executable}" -m dengine "$@"; }}\n{block.code}'
         environment = os.environ | {"DENGINE_ENDPOINT": url, "PYTHONPATH": str(ROOT)}
         subprocess.run(["sh", "-c", script], env=environment, check=True)

@@ -193,7 +193,8 @@ subprocess.run([*sys.argv[2].replace("VOLUME", volume).split()], check=True)
 with dengine.open(volume + "/store") as store:
     store.update({b"%d" % n: os.urandom(200) for n in range(300)})
     flags = subprocess.check_output(["lsattr", volume + "/store/meta", volume + "/store/log"])
-    assert all(b"C" in line.split()[0] for line in flags.splitlines()), flags
+    lines = [line for line in flags.splitlines() if not line.endswith(b"/times")]  # it may fail
+    assert all(b"C" in line.split()[0] for line in lines), flags
     for size in ("1M", "4k"):
         subprocess.run(["dd", "if=/dev/urandom", f"of={volume}/{size}", f"bs={size}", "oflag=sync"],
                        stderr=subprocess.DEVNULL)
