@@ -19,9 +19,10 @@ from statistics import median
 
 import dengine
 
-ROUNDS = 5
+ROUNDS = 3
 BATCH = 1000
 OPEN = "import sys, dengine; dengine.open(sys.argv[1], readonly=True, at=eval(sys.argv[2])).close()"
+WAIT = "import sys, dengine; dengine.open(sys.argv[1], lock_timeout=120).close()"  # for undo's node
 # Ends without a clean close, which might write a snapshot that `open` would load instead.
 FILL = "import os, sys; from benchmarks.past import fill; fill(*sys.argv[1:]); os._exit(0)"
 
@@ -70,7 +71,7 @@ def compare(root: Path, keys: int, batch: int) -> None:
     for _ in range(ROUNDS):
         shutil.copytree(store, copy)
         rounds.append([measure(*command) for command in commands.values()])
-        dengine.open(copy, lock_timeout=120).close()  # waits for the node that `undo` has started
+        measure("-c", WAIT, copy)  # not here, since a child's peak memory begins with its parent's
         shutil.rmtree(copy)
     print(f"{keys:,} keys, {changes:,} changes, {'in batches' if batch > 1 else 'single'}")
     for name, results in zip(commands, zip(*rounds, strict=True), strict=True):

@@ -8,6 +8,7 @@ from functools import lru_cache
 from typing import Any
 
 import click
+import msgspec
 
 import dengine
 from dengine import errors
@@ -120,7 +121,7 @@ def json_line(
     """The fields are those of `dengine watch --previous`, and the time."""
     fields = json_field("key", key) | json_field("value", new) | json_field("previous", old)
     fields["revision"], fields["time"] = revision, time.decode() or None
-    return f"{json.dumps(fields)}\n".encode()
+    return msgspec.json.encode(fields) + b"\n"
 
 
 @click.command()

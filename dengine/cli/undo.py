@@ -24,14 +24,14 @@ from dengine.cli.kv import endpoint_option
 from dengine.cli.listing import escape
 from dengine.cli.output import print_error, print_to_stderr, standard_output
 from dengine.cli.progress import Bar
-from dengine.cli.undo_plan import EXAMPLES, Group, Outcome, Plan, Write
+from dengine.cli.undo_plan import EXAMPLES, Group, Outcome, Plan, Spool, Write
 from dengine.client import Client
 
 if TYPE_CHECKING:
     from dengine._api._sync import Database
 
 SOME_LEFT = 7  # exit status
-SPOOL_BYTES = 16 << 20  # of old values, beyond which they go to a temporary file
+SPOOL_BYTES = 8 << 20  # of old values, beyond which they go to a temporary file
 # A batch fits a node's default limit on requests, and keeps it busy for only a few milliseconds.
 BATCH_WRITES, BATCH_BYTES = 2000, 700_000
 ARGUMENTS = "dengine.arguments"  # in click's `meta`
@@ -97,9 +97,8 @@ def undo(
         print_error(f"undoing the changes after {first}, up to {last}")
         print_error(f"to repeat this, run: {command_for(first.revision, last.revision)}")
 
-        plan = Plan(
-            first.revision, last.revision, stack.enter_context(SpooledTemporaryFile(SPOOL_BYTES))
-        )
+        files = [stack.enter_context(SpooledTemporaryFile(SPOOL_BYTES)) for _ in range(2)]
+        plan, writes = Plan(first.revision, last.revision, files[0]), Spool[Write](files[1])
         with sources.showing_progress(past):
             cursor = past.changes_after(
                 first.revision, [*map(bytes_of, prefixes or [""])], plan.add
@@ -111,16 +110,13 @@ def undo(
             cursor.catch_up()
             cursor.require(last.revision)
         outcome = Outcome()
-        total = preview(
-            plan, cursor, outcome, cursor.replay.commands if until is None else commands
-        )
-        if total:
+        commands = cursor.replay.commands if until is None else commands
+        if total := preview(plan, cursor, writes, outcome, commands):
             if until is None:
                 print_error("without --until, this undoes every change up to now, also good ones")
             confirm("Make these changes?", yes)
             cursor.catch_up()  # with what was written while the question was open
-            outcome = Outcome()
-            write_all(db, plan.writes(cursor.replay.pin(), outcome), outcome, total)
+            write_all(db, (plan.still_due(each, outcome) for each in writes), outcome, total)
     report(outcome)
 
 
@@ -138,11 +134,16 @@ def command_for(since: int, until: int) -> str:
     return with_shown_addresses(shlex.join(words))
 
 
-def preview(plan: Plan, cursor: Cursor, outcome: Outcome, commands: int) -> int:
-    """Show what would be done, and return the number of writes."""
+def preview(
+    plan: Plan, cursor: Cursor, writes: Spool[Write], outcome: Outcome, commands: int
+) -> int:
+    """Work out the writes, show what they would do, and return their number."""
     overwritten, deleted, created = Group(), Group(), Group()
-    for key, old, revision in plan.writes(cursor.replay.pin(), outcome):
-        (created if old is None else overwritten if revision else deleted).add(key)
+    for batch in batches(plan.writes(cursor.replay.pin(), outcome)):
+        writes.append(batch)
+        created.add([key for key, old, _ in batch if old is None])
+        overwritten.add([key for key, old, revision in batch if old is not None and revision])
+        deleted.add([key for key, _, revision in batch if not revision])
     later = Group(len(outcome.written_later), outcome.written_later[:EXAMPLES])
     leased = Group(len(outcome.had_lease), heapq.nsmallest(EXAMPLES, outcome.had_lease))
     for what, group in {
@@ -171,10 +172,10 @@ def preview(plan: Plan, cursor: Cursor, outcome: Outcome, commands: int) -> int:
     return total
 
 
-def write_all(db: Database, writes: Iterable[Write], outcome: Outcome, total: int) -> None:
+def write_all(db: Database, writes: Iterable[list[Write]], outcome: Outcome, total: int) -> None:
     try:
         with Progress("written") as progress, Bar("undo", total, in_bytes=False) as bar:
-            for batch in batches(writes):
+            for batch in filter(None, writes):
                 write(db, batch, outcome, progress)
                 bar(len(batch))
     except KeyboardInterrupt:

@@ -7,11 +7,12 @@ at the end of the replay tells which keys were written again after the interval.
 from __future__ import annotations
 
 import marshal
+import os
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from itertools import groupby
+from itertools import chain, groupby
 from operator import itemgetter
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, TYPE_CHECKING, Any, Generic, TypeVar
 
 from dengine._core.store.scan import Part
 from dengine._model.names import WAITERS, is_lock
@@ -23,6 +24,7 @@ EXAMPLES = 5  # keys of each kind that a preview shows
 # In the file, in place of an old value. None stands for a key that did not exist.
 HAD_LEASE = 1
 CHANGED_BEFORE = 2  # within the interval
+T = TypeVar("T")
 Write = tuple[bytes, bytes | None, int]  # a key, its old value, and the revision that it must have
 
 
@@ -33,10 +35,9 @@ class Group:
     count: int = 0
     examples: list[bytes] = field(default_factory=list)
 
-    def add(self, example: bytes) -> None:
-        self.count += 1
-        if self.count <= EXAMPLES:
-            self.examples.append(example)
+    def add(self, more: list[bytes]) -> None:
+        self.count += len(more)
+        self.examples += more[: EXAMPLES - len(self.examples)]
 
 
 @dataclass
@@ -50,13 +51,30 @@ class Outcome:
     last_revision: int = 0
 
 
+class Spool(Generic[T]):
+    """Lists that are kept in a file, and read back in order."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self.file = file
+
+    def append(self, items: list[T]) -> None:
+        self.file.seek(0, os.SEEK_END)
+        self.file.write(len(data := marshal.dumps(items)).to_bytes(8) + data)  # type: ignore[arg-type]
+
+    def __iter__(self) -> Iterator[list[T]]:
+        self.file.seek(0)
+        while size := int.from_bytes(self.file.read(8)):
+            yield marshal.loads(self.file.read(size))
+
+
 class Plan:
     """The changes after the revision `since`, up to and including `until`."""
 
     def __init__(self, since: int, until: int, file: IO[bytes]) -> None:
         self.since = since
         self.until = until
-        self.file = file
+        self.changes: Spool[tuple[int, bytes | None, Any]] = Spool(file)
+        self.has_others = False  # a revision has also changed keys without the prefixes
         self.created: set[bytes] = set()  # `old_values` removes those that were deleted first
         self.deleted_later: set[bytes] = set()
         self.locks = 0  # their changes
@@ -70,6 +88,7 @@ class Plan:
                 if new is None and old_revision > since:
                     self.deleted_later.add(key)
             elif key is None:
+                self.has_others = True
                 kept.append((revision, None, None))
             elif WAITERS in key and is_lock(key):
                 self.locks += 1
@@ -81,13 +100,7 @@ class Plan:
             else:
                 kept.append((revision, key, HAD_LEASE if had_lease else old))
         if kept:
-            self.file.seek(0, 2)
-            self.file.write(len(data := marshal.dumps(kept)).to_bytes(8) + data)
-
-    def changes(self) -> Iterator[tuple[int, bytes | None, Any]]:
-        self.file.seek(0)
-        while size := int.from_bytes(self.file.read(8)):
-            yield from marshal.loads(self.file.read(size))
+            self.changes.append(kept)
 
     def writes(self, present: Pin, outcome: Outcome) -> Iterator[Write]:
         """Yield a write for each key that needs one, and note the others in `outcome`."""
@@ -102,9 +115,18 @@ class Plan:
             else:
                 yield key, old, revision
 
+    def still_due(self, writes: list[Write], outcome: Outcome) -> list[Write]:
+        """Drop the missing keys that have meanwhile been written and deleted again.
+
+        The condition of a write notices any other change.
+        """
+        gone = self.deleted_later.intersection(key for key, _, revision in writes if not revision)
+        outcome.written_later += gone
+        return [each for each in writes if each[0] not in gone] if gone else writes
+
     def old_values(self, outcome: Outcome) -> Iterator[tuple[bytes, bytes | None]]:
         """Yield each changed key once, with its value before the interval."""
-        for _, key, old in self.changes():
+        for _, key, old in chain.from_iterable(self.changes):
             if key is not None and old is not None and old != CHANGED_BEFORE:
                 self.created.discard(key)
                 if old == HAD_LEASE:
@@ -117,9 +139,10 @@ class Plan:
     def partial(self, outcome: Outcome) -> Group:
         """Return the revisions that have both changes that are undone and others that are not."""
         left, found = {None, *outcome.written_later, *outcome.had_lease}, Group()
-        for revision, changes in groupby(self.changes(), itemgetter(0)):
+        spool = self.changes if self.has_others or len(left) > 1 else ()
+        for revision, changes in groupby(chain.from_iterable(spool), itemgetter(0)):
             if len({key in left for _, key, _ in changes}) == 2:
-                found.add(b"revision %d" % revision)
+                found.add([b"revision %d" % revision])
         return found
 
 

@@ -110,6 +110,15 @@ def test_a_write_while_it_runs_stays(db, undo, monkeypatch, moment):
     assert dict(db.items("a/")) == GOOD | later
 
 
+def test_a_deletion_while_the_question_is_open_stays(db, undo, monkeypatch):
+    since, until = deploy(db)
+    monkeypatch.setattr(
+        command, "confirm", lambda *_: (db.put("a/deleted1", ""), db.pop("a/deleted1"))
+    )
+    assert undo(since, until, "a/", status=7).stdout == "a/deleted1\n"
+    assert GOOD.keys() - db.keys() == {b"a/deleted1"}
+
+
 def test_the_printed_command_finishes_an_interrupted_run(db, undo, monkeypatch):
     since, _ = deploy(db)
     monkeypatch.setattr(command, "BATCH_WRITES", 2)
