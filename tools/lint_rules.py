@@ -371,6 +371,7 @@ MAY_SLEEP = {
     "until": "a polling loop",
     "retried": "a polling loop",
     "Ledger": "a slow command",
+    "test_a_node_that_was_not_current_does_not_know_the_time": "needs a time with no leader",
     "test_servers_under_load": "limits the rate of its load",
     "test_deadline_of_a_write_without_a_key_is_checked_after_the_wait": "outlasts a deadline",
     "test_blocking_the_application_loop_does_not_cost_leadership": "a blocking handler",

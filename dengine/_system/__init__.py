@@ -5,6 +5,6 @@ from typing import TYPE_CHECKING
 from dengine import _later as later
 
 if TYPE_CHECKING:
-    from dengine._system import backend, logs, pem, threads, tls_errors  # noqa: F401
+    from dengine._system import backend, logs, pem, points, threads, tls_errors  # noqa: F401
 
 later.import_on_use(globals())

@@ -41,7 +41,7 @@ class PointType(click.ParamType):  # type: ignore[type-arg,unused-ignore]
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
     ) -> object:
         try:
-            return dengine._model.points.point_of(value)
+            return dengine._system.points.point_of(value)
         except errors.ArgumentError as error:
             self.fail(f"{error}.", param, ctx)
 

@@ -23,7 +23,7 @@ from dengine.cli.arguments import at_option, health_option
 from dengine.cli.output import print_error
 
 if TYPE_CHECKING:
-    from dengine._model.points import Point
+    from dengine._system.points import Point
     from dengine.store._shared import SharedStore
     from dengine.store._unshared import Store
 
@@ -50,26 +50,12 @@ directory_option = click.option(
 )
 
 
-def check_directory(directory: str, instead_of: str, *, may_create: bool = False) -> bool:
-    """Return whether a store is to be created there. Otherwise, raise unless it has one.
-
-    `instead_of` is an option that must not be given.
-    """
-    require_core("--dir")
-    if click.get_current_context().get_parameter_source(instead_of) is ParameterSource.COMMANDLINE:
-        raise click.UsageError(f"--dir cannot be combined with --{instead_of}.")
-    if may_create and dengine.cli.paths.is_vacant(directory):
-        return True
-    dengine.cli.paths.require_data_directory(directory)
-    return False
-
-
 @contextmanager
 def attached(
     directory: str, instead_of: str = "", *, may_create: bool = False
 ) -> Iterator[SharedStore]:
     """Open a store with shared=True."""
-    is_new = check_directory(directory, instead_of, may_create=may_create)
+    is_new = dengine.cli.paths.check_directory(directory, instead_of, may_create=may_create)
     if is_new:
         with suppress(OSError):
             os.remove(os.path.join(directory, SERVED_FILE))
@@ -107,7 +93,7 @@ def with_directory(command: Callable[..., None], access: Access) -> Callable[...
         if at is not None:
             require_core("--at")
             if directory is not None:
-                check_directory(directory, "endpoint")
+                dengine.cli.paths.check_directory(directory, "endpoint")
             timeout = cast(float, arguments["timeout"])
             store_at = dengine.cli.past.store_at(at, directory, health, timeout)
             return command(endpoint=store_at, **arguments)
@@ -125,7 +111,7 @@ def with_directory(command: Callable[..., None], access: Access) -> Callable[...
                 )
             return command(endpoint=endpoint, **arguments)
         if access in (Access.GET, Access.SCAN):
-            check_directory(directory, "endpoint")
+            dengine.cli.paths.check_directory(directory, "endpoint")
             if (closed := load_if_closed(directory)) is not None:
                 return command(endpoint=closed, **arguments)
         with attached(

@@ -47,7 +47,7 @@ from dengine.cli.snapshot import request_snapshot
 from dengine.cli.transfer import PROBE_S
 
 if TYPE_CHECKING:
-    from dengine._model.points import Point
+    from dengine._system.points import Point
     from dengine.store._unshared import Store
 
 CHUNK_BYTES = 1 << 20

@@ -13,8 +13,8 @@ import msgspec
 import dengine
 from dengine import errors
 from dengine._model.json_fields import json_field
-from dengine._model.points import Point, shown
 from dengine._node.past.reading import END, Past
+from dengine._system.points import Point, shown
 from dengine.cli import past as sources
 from dengine.cli.admin import health_options, open_response
 from dengine.cli.arguments import TextCommand, bytes_of, confirm, ignored_prefix_option, yes_option

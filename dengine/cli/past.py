@@ -14,14 +14,14 @@ from click.core import ParameterSource
 
 import dengine
 from dengine import errors
-from dengine._model.points import Point
 from dengine._node.past.files import Contents, Source
 from dengine._node.past.reading import Archive, Past
+from dengine._system.points import Point
 from dengine.cli.admin import health_options, open_response
 from dengine.cli.arguments import POINT, F
-from dengine.cli.attach import check_directory
 from dengine.cli.clusters import in_one_cluster
 from dengine.cli.output import print_error
+from dengine.cli.paths import check_directory
 from dengine.cli.progress import Bar
 from dengine.client import Client
 

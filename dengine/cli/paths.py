@@ -6,11 +6,29 @@ import socket
 from contextlib import suppress
 from pathlib import Path
 
+import click
+from click.core import ParameterSource
+
 from dengine._model.names import SERVED_FILE, SOCKET_FILE
+from dengine._model.without_core import require_core
 from dengine._system.ownership import SUBDIRECTORIES
 from dengine._system.unix import address_of
 from dengine.cli.arguments import DENIED, is_denied
 from dengine.errors import StorageError
+
+
+def check_directory(directory: str, instead_of: str, *, may_create: bool = False) -> bool:
+    """Return whether a store is to be created there. Otherwise, raise unless it has one.
+
+    `instead_of` is an option that must not be given.
+    """
+    require_core("--dir")
+    if click.get_current_context().get_parameter_source(instead_of) is ParameterSource.COMMANDLINE:
+        raise click.UsageError(f"--dir cannot be combined with --{instead_of}.")
+    if may_create and is_vacant(directory):
+        return True
+    require_data_directory(directory)
+    return False
 
 
 def diagnose_path(directory: str) -> str:

@@ -13,10 +13,10 @@ import click
 
 from dengine import errors
 from dengine._api.many import Progress
-from dengine._model.points import Point
 from dengine._model.status_text import number
 from dengine._node.past.reading import Cursor
 from dengine._system.addresses import with_shown_addresses
+from dengine._system.points import Point
 from dengine.cli import past as sources
 from dengine.cli.arguments import TextCommand, bytes_of, confirm, ignored_prefix_option, yes_option
 from dengine.cli.attach import attached, directory_option

@@ -59,7 +59,7 @@ class Spool(Generic[T]):
 
     def append(self, items: list[T]) -> None:
         self.file.seek(0, os.SEEK_END)
-        self.file.write(len(data := marshal.dumps(items)).to_bytes(8) + data)  # type: ignore[arg-type]
+        self.file.write(len(data := marshal.dumps(items)).to_bytes(8) + data)
 
     def __iter__(self) -> Iterator[list[T]]:
         self.file.seek(0)

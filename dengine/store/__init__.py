@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import dengine
 from dengine import _later as later
@@ -99,16 +99,18 @@ def open_store(
     needs_schema = is_member or (shared and (strategy or machines or health_port) is not None)
     settings = _settings(path, is_member, strategy, flush_policy, given, needs_schema)
     health = None if health_port is None else (health_host, health_port)
-    if not shared:
-        if health is not None:
-            raise ConfigError("health_port requires shared=True, or an Engine")
-        return dengine.store._unshared.open_unshared(path, settings, lock_timeout, machines)
-    chosen = (dengine.config._schema.STRATEGY,) if strategy else ()
-    arguments = settings, not is_member, chosen, machines, health, lock_timeout
-    return cast(
-        "Store",
-        dengine.store._shared.SharedStore(dengine._shared.attachment.attachment_for(*arguments)),
-    )
+    if shared:
+        chosen = (dengine.config._schema.STRATEGY,) if strategy else ()
+        return _open_shared(settings, not is_member, chosen, machines, health, lock_timeout)
+    if health is not None:
+        raise ConfigError("health_port requires shared=True, or an Engine")
+    return dengine.store._unshared.open_unshared(path, settings, lock_timeout, machines)
+
+
+def _open_shared(*arguments: Any) -> Store:
+    """Take the arguments of `attachment_for`."""
+    attachment = dengine._shared.attachment.attachment_for(*arguments)
+    return cast("Store", dengine.store._shared.SharedStore(attachment))
 
 
 def _settings(
@@ -137,5 +139,5 @@ def _open_readonly(
 ) -> Store:
     if needs_node:
         raise ConfigError("readonly=True cannot be combined with shared=True or health_port")
-    point = None if at is None else dengine._model.points.point_of(at)
+    point = None if at is None else dengine._system.points.point_of(at)
     return dengine.store._readonly.ReadOnlyStore(path, lock_timeout, point)

@@ -6,8 +6,10 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from typing import Any
 
 import dengine
+from dengine._model.default_config import as_section, default_table
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.names import SOCKET_FILE
 from dengine._node.datadir import read_meta
@@ -18,6 +20,7 @@ from dengine._system.addresses import with_shown_addresses
 from dengine._system.directories import printable
 from dengine._system.dirlock import LockTimeout, shared_lock
 from dengine._system.files import Files
+from dengine._system.paths import store_path
 from dengine._system.unpatched import sleep
 from dengine.errors import ConfigError, LockedError, StorageError
 
@@ -51,8 +54,9 @@ def describer(directory: Files, stack: ExitStack, wait: LockTimeout) -> Callable
             if not directory.stat(SOCKET_FILE):
                 sleep(wait.next_delay(error))
                 continue
-        store = dengine.store.open_store(directory.path, shared=True, lock_timeout=0)
-        assert isinstance(store, dengine.store._shared.SharedStore)
+        config: Any = as_section(default_table(store_path(directory.path), "DiskFirst"))
+        attachment = dengine._shared.attachment.attachment_for(config, True, (), lock_timeout=0)
+        store = dengine.store._shared.SharedStore(attachment)
         return partial(of_shared, stack.enter_context(store))
 
 

@@ -26,8 +26,8 @@ from dengine.store._unshared import Store
 
 if TYPE_CHECKING:
     from dengine._core.node.driver import Driver
-    from dengine._model.points import Point
     from dengine._node.past.reading import Past
+    from dengine._system.points import Point
 
 log = later.Logger("dengine.store")
 

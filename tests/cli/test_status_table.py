@@ -88,4 +88,6 @@ def test_sizes_that_a_node_does_not_report_are_left_out() -> None:
     console = Console(width=80, record=True, file=io.StringIO())
     console.print(table([*nodes, node | {"node": 3}], COLUMNS))
     words = " ".join(console.export_text().split())
-    assert words.endswith("1 │ 0.9.0 │ 1,800 │ 2 GiB │ 2.5 GiB of 8 GiB 2 │ - │ 5 │ 1 MiB │ -")
+    assert words.endswith(
+        "1 │ 0.9.0 │ 1,800 │ 2 GiB │ 2.5 GiB of 8 GiB │ - 2 │ - │ 5 │ 1 MiB │ - │ -"
+    )

@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from dengine._model.points import point_of, shown
+from dengine._system.points import point_of, shown
 from dengine.errors import ArgumentError
 
 

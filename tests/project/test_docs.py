@@ -32,6 +32,7 @@ RUNNABLE = [
             "transactions",
             "tutorial",
             "watches",
+            "undo",
             "values",
         )
     ),

@@ -48,7 +48,7 @@ def declared(body: list[ast.stmt], prefix: str = "") -> Iterator[str]:
             yield prefix + node.name
         elif isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Name):
             yield prefix + node.target.id
-        elif isinstance(node, ast.ClassDef):
+        elif isinstance(node, ast.ClassDef) and "@type_check_only" not in ast.unparse(node):
             yield node.name
             yield from declared(node.body, node.name + ".")
 

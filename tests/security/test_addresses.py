@@ -52,6 +52,9 @@ LINES = """
     lease list --endpoint
     lock list --endpoint
     run --lead name --endpoint
+    history --since 0 --health
+    undo k --since 0 --yes --health
+    compact --yes --health
     status --health
     snapshot --health
     transfer --health
@@ -63,7 +66,7 @@ LINES = """
 """
 ARGUMENTS = {line.split()[0]: line.split() for line in LINES.strip().splitlines()}
 AFTER = {"backup": ["file"], "run": ["--", "true"]}
-NEED_THE_FIRST = ("snapshot", "upgrade", "rejoin")
+NEED_THE_FIRST = ("snapshot", "upgrade", "rejoin", "compact")
 CLASSES = {
     "Client": lambda url: dengine.Client(url, timeout=TIMEOUT_S),
     "Client of a list": lambda url: dengine.Client(url.split(","), timeout=TIMEOUT_S),

@@ -18,7 +18,7 @@ cdef class EvictionListener:
 cdef class Observer:
     cdef void on_change(self, uint64_t revision, const Item *before, const char *key,
                         uint32_t key_size, const char *value, int32_t value_size) noexcept:
-        pass
+        """Take one change. `before` is NULL for a new key, and a delete has a negative size."""
 
 
 @cython.final

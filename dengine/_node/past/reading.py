@@ -9,11 +9,11 @@ from typing import Any, NamedTuple
 
 from dengine._core.inspect.reader import SEGMENT_DATA
 from dengine._core.node.replay import NEEDS_MORE, Replay
-from dengine._model.points import Point, shown
 from dengine._node.past import files
 from dengine._node.past.files import PIECE_BYTES, Base, Source
 from dengine._node.past.memory import MemoryGuard
 from dengine._node.past.times import Timeline
+from dengine._system.points import Point, shown
 from dengine._system.unpatched import time_ns
 from dengine.errors import CompactedError, CorruptionError, RequestError, UnavailableError
 

@@ -177,6 +177,8 @@ ONE_AT_A_TIME = {
     (HEALTH, "POST /admin/tokens/{name}"),
     (HEALTH, "DELETE /admin/tokens/{name}"),
     (HEALTH, "POST /admin/snapshot"),
+    (HEALTH, "POST /admin/compact"),
+    (HEALTH, "GET /admin/past/file"),
     (ETCD, "POST /v3/kv/compaction"),
 }
 
