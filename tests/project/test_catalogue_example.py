@@ -49,7 +49,7 @@ def test_each_job_finishes_once(tmp_path, kind):
                 os.kill(node_pid(target), signal.SIGKILL)
         for each in workers:
             assert each.process.wait(8 * START_S) == 0, each.lines
-            assert each.lines[0] == f"{JOBS} jobs finished, 0 waiting"
+            assert f"{JOBS} jobs finished, 0 waiting" in each.lines  # after any warnings
 
         paths = [*db.typed("files/").keys()]
         assert len(paths) == JOBS

@@ -32,11 +32,11 @@ RUNNABLE = [
             "transactions",
             "tutorial",
             "watches",
-            "undo",
             "values",
         )
     ),
 ]
+UNDO = DOCS / "undo.md"  # its commands need a cluster with a mistake; tests/past/ runs those
 DIRECTORY = re.compile(r'(connect(?:_async)?)\("\./\w+"')
 PAGES = sorted(
     [
@@ -77,9 +77,15 @@ def test_examples_for_a_directory_run_on_three_nodes(page: Path, tmp_path: Path)
             assert block.output in (None, shell.run(sys.executable, name)), code
 
 
+def test_example_of_the_past(tmp_path: Path) -> None:
+    [block] = [each for each in blocks(UNDO) if each.language == "python"]
+    with closing(Shell(tmp_path, ROOT / "config")) as shell:
+        assert shell.execute(block) == block.output
+
+
 def test_every_python_example_is_run() -> None:
     manual = [README, *DOCS.glob("*.md")]
-    assert {page for page in manual if "```python" in page.read_text()} <= set(RUNNABLE)
+    assert {page for page in manual if "```python" in page.read_text()} <= {*RUNNABLE, UNDO}
 
 
 @pytest.mark.long
