@@ -55,6 +55,7 @@ def attached(
     directory: str, instead_of: str = "", *, may_create: bool = False
 ) -> Iterator[SharedStore]:
     """Open a store with shared=True."""
+    require_core("--dir")
     is_new = dengine.cli.paths.check_directory(directory, instead_of, may_create=may_create)
     if is_new:
         with suppress(OSError):
@@ -110,6 +111,7 @@ def with_directory(command: Callable[..., None], access: Access) -> Callable[...
                     endpoint, cast(float, arguments["timeout"])
                 )
             return command(endpoint=endpoint, **arguments)
+        require_core("--dir")
         if access in (Access.GET, Access.SCAN):
             dengine.cli.paths.check_directory(directory, "endpoint")
             if (closed := load_if_closed(directory)) is not None:

@@ -10,7 +10,6 @@ import click
 from click.core import ParameterSource
 
 from dengine._model.names import SERVED_FILE, SOCKET_FILE
-from dengine._model.without_core import require_core
 from dengine._system.ownership import SUBDIRECTORIES
 from dengine._system.unix import address_of
 from dengine.cli.arguments import DENIED, is_denied
@@ -22,7 +21,6 @@ def check_directory(directory: str, instead_of: str, *, may_create: bool = False
 
     `instead_of` is an option that must not be given.
     """
-    require_core("--dir")
     if click.get_current_context().get_parameter_source(instead_of) is ParameterSource.COMMANDLINE:
         raise click.UsageError(f"--dir cannot be combined with --{instead_of}.")
     if may_create and is_vacant(directory):

@@ -110,6 +110,7 @@ def test_every_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.delenv(name)
     with Secured(tmp_path, monkeypatch) as nodes:
         create_tokens(nodes)
+        use_the_past(nodes)
         with nodes.client() as client, client.lock("app/lock", TTL_S):
             client.machine("ledger").pay_in("ann", 7)
             use_keys(nodes)
@@ -174,6 +175,16 @@ def use_keys(nodes: Secured) -> None:
         log, "run", "--lead", "app/job", "--", "sh", "-c", "echo $DENGINE_LOCK; exit 9"
     ) as job:
         assert (job.wait(START_S), "app/job" in log.read_text().splitlines()) == (9, True)
+
+
+def use_the_past(nodes: Secured) -> None:
+    with nodes.client() as db:
+        good = db.put("past/k", "good")
+        db["past/k"] = "bad"
+        assert "\tgood\tbad" in nodes.do("history", "past/", "--since", good)
+        nodes.do("undo", "past/", "--since", good, "--yes")
+        assert db.pop("past/k") == b"good"
+    assert nodes.do("compact", "--yes").count("has dropped its past") == 3
 
 
 def use_leases(nodes: Secured) -> None:
