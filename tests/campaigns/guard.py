@@ -149,6 +149,8 @@ async def measure(directory: Path) -> None:
 
     # The threshold and the interval are never reached, so the flusher stays idle.
     lazy = {"Batch": {"threshold": 1_000_000, "interval_ms": 10_000}}
+    # Likewise the record of times: valgrind makes a few hundred puts last a whole period of it.
+    dengine.store._unshared.PERIOD_MS = 10**9
     with dengine.open(directory / "store", strategy="MemFirst", flush_policy=lazy) as store:
         store[KEY] = VALUE
         count("Store.get", 2000, lambda n: [store.get(KEY) for _ in range(n)])
