@@ -444,17 +444,25 @@ cdef inline int find_bytes(LocalStore store, bytes key, const Item **item) excep
 
 
 cdef inline Call set_key(LocalStore store, bytes key, bytes value):
-    check_node(store)
+    cdef Call call = next_call(store)
+    check_usable(store)                         # no Python code runs between this and the write
     store.core.kv.hint(key, PyBytes_GET_SIZE(value))
-    return run_write(store, PUT, encode_put(key, value), FOREVER)
+    run_call(store, call, PUT, encode_put(key, value), FOREVER)
+    return call
 
 
 cdef inline Call run_write(LocalStore store, uint8_t op, bytes command, uint64_t timeout_us):
     """Write and wait. A `timeout_us` of FOREVER stands for the default."""
     cdef Call call = next_call(store)
+    check_usable(store)
+    run_call(store, call, op, command, timeout_us)
+    return call
+
+
+cdef inline int run_call(LocalStore store, Call call, uint8_t op, bytes command,
+                         uint64_t timeout_us) except -1:
     call.op = op
     call.command = command
-    check_usable(store)
     if unlikely(store.is_read_only):
         raise read_only()
     if unlikely(store.core.prealloc.full) and not only_deletes(command, len(command), True):
@@ -477,7 +485,7 @@ cdef inline Call run_write(LocalStore store, uint8_t op, bytes command, uint64_t
         after_write(store, call)
     if unlikely(call.outcome.status > CONFLICT):
         store.raise_failure(call)
-    return call
+    return 0
 
 
 cdef int after_write(LocalStore store, Call call) except -1:
@@ -502,10 +510,6 @@ cdef inline Call next_call(LocalStore store):
 cdef inline int check_usable(LocalStore store) except -1:
     if unlikely(PyDict_GET_SIZE(store._deferred)):
         store._write_deferred()
-    return check_node(store)
-
-
-cdef inline int check_node(LocalStore store) except -1:
     check_fork()
     if unlikely(not store.usable or store.core.failed is not None or store.core.kv.torn):
         if not store._reopen():
