@@ -84,7 +84,9 @@ def test_later_writes_and_deletions_stay_and_are_listed(db, undo):
     for key in "a/changed1", "a/created1", "a/deleted1":
         del db[key]
     for _ in range(2):
-        left = undo(since, until, "a/", "--yes", status=7).stdout.split()
+        result = undo(since, until, "a/", "--yes", status=7)
+        assert "5  keys left alone, since they were written or deleted later" in result.stderr
+        left = result.stdout.split()
         assert left == ["a/changed0", "a/changed1", "a/created0", "a/deleted0", "a/deleted1"]
         assert dict(db.items("a/")) == {
             **later,
