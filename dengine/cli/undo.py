@@ -186,7 +186,10 @@ def write_all(db: Database, writes: Iterable[list[Write]], outcome: Outcome, tot
     print_error(str(progress))
     if outcome.first_revision:
         interval = f"--since {outcome.first_revision - 1} --until {outcome.last_revision}"
-        print_error(f"to take this back, undo the same keys with {interval}")
+        print_error(
+            f"to take this back, undo the same prefixes with {interval}; that interval also has "
+            "what others wrote meanwhile, so read its preview"
+        )
 
 
 def batches(writes: Iterable[Write]) -> Iterator[list[Write]]:
