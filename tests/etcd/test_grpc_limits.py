@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from dengine import Client
+from dengine._security.tokens import new_token
 from tests.campaigns.torture.disks import Mode, library
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.grpc_client import Channel, framed, needs_grpc
@@ -340,9 +341,10 @@ def test_clients_with_tokens_can_retry_at_a_node_without_a_leader(tmp_path: Path
     """Go's client logs in before it resumes a watch, and gives up after any other error."""
     unreachable = 14, "etcdserver: the leader is unreachable"
     with Gateways(tmp_path, 2, "DiskFirst", {"access.required": True}) as cluster:
-        node, port = cluster.nodes[1], cluster.ports[1]
-        operator = (node.data / "admin.token").read_text().strip()
-        token = create_token(node.health, operator, "web", {"rights": ["watch"]})
+        port = cluster.ports[1]
+        # To the node, this looks like a token that it has yet to apply. Whether it applies a real
+        # one at its restart depends on whether it had recorded the commit before it was killed.
+        token = new_token("web")
         cluster.kill(1, 2)
         cluster.start(1)
         eventually("it listens", lambda: request(port, "GET", "/version").status == 200, WITHIN_S)
