@@ -250,11 +250,16 @@ cdef int do_store(void *ctx, Mapping *m, uint64_t offset, const void *bytes, siz
             end > m.cached or now_us - m.cached_us > CACHED_US):
         if not is_cached(m, offset, end, now_us):
             return -EAGAIN
-        if offset >= m.released + AHEAD:
-            map_release(m.at, m.released, offset // PAGE * PAGE)
-            m.released = offset // PAGE * PAGE
+        release_before(m, offset)
     prefetch_all(m.at + end, n)                 # for the next store; a prefetch never faults
     return map_copy(m.at + offset, bytes, n, m.at + offset)
+
+
+cdef void release_before(Mapping *m, uint64_t offset) noexcept nogil:
+    """Keep the pages that the log has passed out of the process's resident memory."""
+    if offset >= m.released + AHEAD:
+        map_release(m.at, m.released, offset // PAGE * PAGE)
+        m.released = offset // PAGE * PAGE
 
 
 cdef bint is_cached(Mapping *m, uint64_t offset, uint64_t end, uint64_t now_us) noexcept nogil:
@@ -276,6 +281,7 @@ cdef bint is_cached(Mapping *m, uint64_t offset, uint64_t end, uint64_t now_us) 
 cdef int do_load(void *ctx, Mapping *m, uint64_t offset, void *to, size_t n) noexcept nogil:
     if m.generation != map_generation or not map_is_guarded(do_now_us(ctx)):
         return -EFAULT
+    release_before(m, offset)
     if n >= LARGE_LOAD:
         map_prefetch(m.at, offset, offset + n)
     return map_copy(to, m.at + offset, n, m.at + offset)
