@@ -6,6 +6,7 @@ cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from dengine._core.base.fields cimport Reader
+from dengine._core.base.interfaces cimport Item
 from dengine._core.store.kv cimport KV
 from dengine._core.store.txn_codec cimport Operation
 
@@ -15,6 +16,8 @@ cdef enum:
 # Add the operand of an ADD to the decimal number in `text` (NULL counts as 0). Return False if the
 # text is not an integer or the sum overflows 64 bits.
 cdef bint add_up(const char *text, size_t size, const Operation *op, int64_t *sum) noexcept
+# The same for the value of an item, or for NULL if the key is missing.
+cdef bint add_to_item(const Item *item, const Operation *op, int64_t *sum) noexcept
 
 
 @cython.final

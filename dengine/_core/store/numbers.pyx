@@ -6,10 +6,16 @@ from libc.stdio cimport snprintf
 from libc.string cimport memcpy
 
 from dengine._core.base.fields cimport read_from
-from dengine._core.base.interfaces cimport NO_NUMBER, TOO_MUCH, Item
+from dengine._core.base.interfaces cimport NO_NUMBER, TOO_MUCH
 from dengine._core.store.tree cimport Cursor, tree_next, tree_seek
 from dengine._core.store.txn_codec cimport (ADD, CLEAR, NEST, REMOVE, SET, Parts, take_operation,
                                             take_parts)
+
+
+cdef bint add_to_item(const Item *item, const Operation *op, int64_t *sum) noexcept:
+    if item == NULL:
+        return add_up(NULL, 0, op, sum)
+    return add_up(item.data + item.key_size, item.value_size, op, sum)
 
 
 cdef bint add_up(const char *text, size_t size, const Operation *op, int64_t *sum) noexcept:
@@ -83,7 +89,6 @@ cdef class AddValidator:
     cdef bint add(self, const Operation *op) except -1:
         cdef bytes key = op.key[:op.head.key_size]
         cdef bytes value
-        cdef const Item *item
         cdef int64_t sum
         cdef char digits[DIGITS]
         cdef bint valid
@@ -92,9 +97,7 @@ cdef class AddValidator:
             valid = add_up(NULL, 0, op, &sum) if value is None else add_up(
                 PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value), op, &sum)
         else:
-            item = self.kv.get(op.key, op.head.key_size)
-            valid = add_up(NULL, 0, op, &sum) if item == NULL else add_up(
-                item.data + item.key_size, item.value_size, op, &sum)
+            valid = add_to_item(self.kv.get(op.key, op.head.key_size), op, &sum)
         if valid:                               # Python's formatting would run signal handlers
             self.values[key] = digits[:snprintf(digits, DIGITS, "%lld", <long long>sum)]
         return valid

@@ -11,8 +11,9 @@ from dengine._core.base.interfaces cimport (CONFLICT, LEASE_GONE, LOCK_KEY, MAX_
 from dengine._core.base.native cimport PyGC_Disable, PyGC_Enable
 from dengine._core.base.sizes cimport TINY
 from dengine._core.store.command cimport COMMAND_HEADER, DELETE, PUT, TXN, command_decode
+from dengine._core.store.kv cimport Lookup
 from dengine._core.store.leases cimport is_lock_key
-from dengine._core.store.numbers cimport DIGITS, AddValidator, add_up
+from dengine._core.store.numbers cimport DIGITS, AddValidator, add_to_item
 from dengine._core.store.tree cimport (Cursor, item_drop, item_new, tree_drop, tree_hold,
                                        tree_insert, tree_next, tree_previous, tree_remove,
                                        tree_seek, tree_seek_below)
@@ -29,6 +30,8 @@ MAX_READ_KEYS = MAX_SCANNED_KEYS
 MAX_READ_BYTES = V3_RESULT_BYTES
 
 cdef enum:
+    AHEAD = 8                   # operations between a prefetch and the use of its data
+    PREFETCH_BYTES = 2048       # of all operations; with fewer, prefetching gains nothing
     RESULT_OVERHEAD = 256       # bytes of the Python objects for one result or row, roughly
 
 ROW_BYTES = RESULT_OVERHEAD
@@ -150,8 +153,14 @@ cdef class Txn:
         """Return OK, or the Status with which these operations are rejected."""
         cdef AddValidator validator
         cdef int error = self.estimate(operations) if self.scanned <= MAX_SCANNED_KEYS else TOO_MUCH
+        cdef Reader rest = operations
+        cdef Operation op
+        cdef int64_t n
         if error or not self.adds:
             return error
+        # A lone add has no earlier operation to take into account, and so needs no validator.
+        if take_operation(&rest, &op) and op.head.kind == ADD and rest.at == rest.end:
+            return OK if add_to_item(self.kv.get(op.key, op.head.key_size), &op, &n) else NO_NUMBER
         validator = AddValidator.__new__(AddValidator)
         validator.kv = self.kv
         validator.values = {}
@@ -223,7 +232,6 @@ cdef class Txn:
     cdef int estimate_put(self, const Operation *op) except -1:
         """Account for a SET or an ADD. Return 0, or the Status that rejects it."""
         cdef bint adds = op.head.kind == ADD
-        cdef const Item *old
         cdef char digits[DIGITS]
         cdef int64_t n = 0
         self.changes += 1
@@ -238,9 +246,7 @@ cdef class Txn:
             return 0
         if not adds:
             return insert(&self.root, op, op.value, op.head.value_size)
-        old = self.find(op)
-        if not (add_up(NULL, 0, op, &n) if old == NULL else add_up(
-                old.data + old.key_size, old.value_size, op, &n)):
+        if not add_to_item(self.find(op), op, &n):
             return NO_NUMBER
         return insert(&self.root, op, digits, snprintf(digits, DIGITS, "%lld", <long long>n))
 
@@ -305,8 +311,21 @@ cdef class Txn:
 
     # -------------------------------------------------------------------------------- operations
     cdef int run_operations(self, Reader r, list results) except -1:
-        cdef Operation op
+        cdef Operation op, later
+        cdef Reader ahead = r
+        cdef Lookup lookups[2 * AHEAD]
+        cdef uint32_t sizes[2 * AHEAD]
+        cdef uint32_t done = 0, sought = 0, fetched = 0
+        cdef bint is_long = r.end - r.at > PREFETCH_BYTES
         while take_operation(&r, &op):
+            while is_long and sought < done + 2 * AHEAD and take_operation(&ahead, &later):
+                self.kv.seek(later.key, later.head.key_size, &lookups[sought % (2 * AHEAD)])
+                sizes[sought % (2 * AHEAD)] = later.head.key_size + later.head.value_size
+                sought += 1
+            while fetched < min(sought, done + AHEAD):
+                self.kv.prefetch_item(&lookups[fetched % (2 * AHEAD)], sizes[fetched % (2 * AHEAD)])
+                fetched += 1
+            done += 1
             result = self.run_operation(&op, results is not None)
             if results is not None:
                 results.append(result)
@@ -363,8 +382,7 @@ cdef class Txn:
         cdef Command c
         cdef char digits[DIGITS]
         cdef int64_t n = 0
-        if not (add_up(NULL, 0, op, &n) if item == NULL else add_up(
-                item.data + item.key_size, item.value_size, op, &n)):
+        if not add_to_item(item, op, &n):
             raise InvariantError("an add operation failed after passing validation")
         c.op = PUT
         c.key = op.key
