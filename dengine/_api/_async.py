@@ -30,7 +30,7 @@ from dengine._model.arguments import (
     pairs_of,
     seconds,
 )
-from dengine._model.outcomes import Operations, Outcome
+from dengine._model.outcomes import Operations, Outcome, PackedOperations
 from dengine._model.types import (
     MAX_PAGE_ITEMS,
     Bytes,
@@ -293,7 +293,14 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         # Copy each pair before the next is read, because a generator may reuse its buffer.
         pairs = chain(pairs_of(other), more.items())
         with dengine._api.many.Progress("written") as progress:
-            await self._write([(as_bytes(key), as_bytes(value)) for key, value in pairs], progress)
+            changes = [
+                (
+                    key if type(key) is bytes else as_bytes(key),
+                    value if type(value) is bytes else as_bytes(value),
+                )
+                for key, value in pairs
+            ]
+            await self._write(changes, progress)
 
     async def _write(
         self, changes: Sequence[tuple[bytes, bytes | None]], progress: dengine._api.many.Progress
@@ -520,8 +527,13 @@ class AsyncDatabase(Sealed, AsyncLeaseBackend):
         """
         each = self._transact_timeout(timeout)
 
-        async def commit(compare: Operations, then: Operations) -> bool:
-            outcome = await self.txn(compare, then, fence=fence, timeout=each)
+        async def commit(compare: PackedOperations, then: PackedOperations) -> bool:
+            build = self._writes.packed_txn
+            if fence is None:
+                write = build(compare, then, ())
+            else:
+                write = dengine._api.locks.fenced(build, compare, then, (), fence)
+            outcome = await self._commit(write, each)
             return outcome.succeeded
 
         def begin() -> Awaitable[tuple[dengine._api.transact._async.AsyncReader, bool]]:

@@ -26,7 +26,7 @@ from dengine._model.arguments import (
     pairs_of,
     seconds,
 )
-from dengine._model.outcomes import Operations, Outcome
+from dengine._model.outcomes import Operations, Outcome, PackedOperations
 from dengine._model.types import (
     MAX_PAGE_ITEMS,
     Bytes,
@@ -289,7 +289,14 @@ class Database(Sealed, DictOperations):
         # Copy each pair before the next is read, because a generator may reuse its buffer.
         pairs = chain(pairs_of(other), more.items())
         with dengine._api.many.Progress("written") as progress:
-            self._write([(as_bytes(key), as_bytes(value)) for key, value in pairs], progress)
+            changes = [
+                (
+                    key if type(key) is bytes else as_bytes(key),
+                    value if type(value) is bytes else as_bytes(value),
+                )
+                for key, value in pairs
+            ]
+            self._write(changes, progress)
 
     def _write(
         self, changes: Sequence[tuple[bytes, bytes | None]], progress: dengine._api.many.Progress
@@ -516,8 +523,13 @@ class Database(Sealed, DictOperations):
         """
         each = self._transact_timeout(timeout)
 
-        def commit(compare: Operations, then: Operations) -> bool:
-            outcome = self.txn(compare, then, fence=fence, timeout=each)
+        def commit(compare: PackedOperations, then: PackedOperations) -> bool:
+            build = self._writes.packed_txn
+            if fence is None:
+                write = build(compare, then, ())
+            else:
+                write = dengine._api.locks.fenced(build, compare, then, (), fence)
+            outcome = self._commit(write, each)
             return outcome.succeeded
 
         def begin() -> tuple[dengine._api.transact._sync.Reader, bool]:

@@ -75,7 +75,10 @@ def check_key_list(keys: Iterable[T]) -> Iterable[T]:
 
 def check_keys(keys: Iterable[Bytes]) -> list[bytes]:
     """Return the keys of `get_many` as bytes, or raise TypeError or TooLargeError."""
-    names = [key if type(key) is bytes and key else check_key(key) for key in check_key_list(keys)]
+    names = [
+        (key if type(key) is bytes else type(key) is str and key.encode()) or check_key(key)
+        for key in check_key_list(keys)
+    ]
     if len(names) > MAX_KEYS:
         raise TooLargeError(f"cannot read {len(names)} keys at once, the limit is {MAX_KEYS}")
     return names

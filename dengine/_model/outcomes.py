@@ -592,6 +592,10 @@ LIMIT_CODES = frozenset(
 
 # ------------------------------------------------------------------------------ transactions
 Operations = Sequence[Mapping[str, Any]]  # the comparisons or the operations of a transaction
+Change = tuple[bytes, bytes | None]  # a plain put, or without a value a delete
+# Like Operations, but a Change may stand for an operation, and a key with a revision for the
+# comparison of that key's revision. Thousands of pairs cost far less than as many dicts.
+PackedOperations = Sequence[Mapping[str, Any] | Change | tuple[bytes, int]]
 
 
 @public

@@ -6,7 +6,8 @@ caller without one has all permissions.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls import leases
 from dengine._core.http.access import Caller, Permission, prefix_end, quoted
@@ -15,7 +16,7 @@ from dengine.errors import Error, LeaseLostError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
-    from dengine._model.outcomes import Operations
+    from dengine._model.outcomes import PackedOperations
 
 READ, WRITE, WATCH, ADMIN = Permission.READ, Permission.WRITE, Permission.WATCH, Permission.ADMIN
 # An operation needs all of its permissions. One that is missing here needs ADMIN.
@@ -58,27 +59,39 @@ def authorize(
 
 def authorize_txn(
     caller: Caller,
-    compare: Operations | None = None,
-    then: Operations | None = None,
-    otherwise: Operations | None = None,
+    compare: PackedOperations | None = None,
+    then: PackedOperations | None = None,
+    otherwise: PackedOperations | None = None,
 ) -> None:
     """Authorize every comparison and both branches of a valid transaction, except for leases."""
     if caller.permissions & ADMIN:
         return
-    for step in [*({"compare": each} for each in compare or ()), *(then or ()), *(otherwise or ())]:
-        ((name, fields),) = step.items()
+    for each in compare or ():
+        authorize_step(caller, "compare", each)
+    for each in *(then or ()), *(otherwise or ()):
+        if isinstance(each, tuple):
+            authorize_step(caller, "delete" if each[1] is None else "put", each)
+            continue
+        ((name, fields),) = each.items()
         if name == "txn":
             authorize_txn(caller, **fields)
         else:
-            authorize(
-                caller,
-                name,
-                **{
-                    bound: value.encode() if isinstance(value, str) else bytes(value)
-                    for bound in BOUNDS
-                    if (value := fields.get(bound)) is not None
-                },
-            )
+            authorize_step(caller, name, fields)
+
+
+def authorize_step(
+    caller: Caller, operation: str, fields: Mapping[str, Any] | tuple[bytes, object]
+) -> None:
+    """Authorize one comparison or operation. A pair begins with its key."""
+    if isinstance(fields, tuple):
+        authorize(caller, operation, fields[0])
+        return
+    bounds = {
+        bound: value.encode() if isinstance(value, str) else bytes(value)
+        for bound in BOUNDS
+        if (value := fields.get(bound)) is not None
+    }
+    authorize(caller, operation, **bounds)
 
 
 # ------------------------------------------------------------------------------------------ leases

@@ -96,6 +96,8 @@ class BaseClient:
     def _steps(self, request: Request[T], timeout: float, results: list[T]) -> Steps[None]:
         if request.fallback is not None:
             return self._with_fallback(request, request.fallback, timeout, results)
+        if request.json_body is not None and not self._deadlines.limits.packed:
+            request.use_json()
         endpoints = self._leader.before(request)
         if request.method != "GET" and needs_deadline(request):
             return self._deadlines.write(self._attempts, endpoints, request, timeout, results)

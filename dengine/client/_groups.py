@@ -39,6 +39,7 @@ MIN_TIMEOUT_S = 1.0  # a call with less has no time to spare for a group that fa
 MAX_WAIT_S = 2.0  # for a group's response, which leaves most of the retry window
 NEW_CONNECTION_WAIT_S = 0.25  # at least, if the group needs a handshake
 LARGE_BYTES = 4096  # of a value that is quicker to transfer without JSON
+GROUP_BYTES = 512 << 10  # of the values that a group of gets should read
 PAUSE_CALLS = 1000  # that go alone after a failed group
 SETTINGS_CACHE_S = 10.0
 T = TypeVar("T")
@@ -64,6 +65,7 @@ class Groups(ABC, Generic[Call, T]):
     """One kind of group, of one client in one event loop. The first call of a group sends it."""
 
     min_size: int  # a smaller group costs more than the requests that it replaces
+    max_size = MAX_CALLS
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
@@ -80,7 +82,7 @@ class Groups(ABC, Generic[Call, T]):
 
     def join(self, call: Call, client: Sender) -> Awaitable[T | Alone]:
         result: asyncio.Future[T | Alone] = self.loop.create_future()
-        if self.unsent is None or len(self.unsent) >= MAX_CALLS:
+        if self.unsent is None or len(self.unsent) >= self.max_size:
             return self.send({result: call}, client)
         self.unsent[result] = call
         return result
@@ -127,7 +129,11 @@ class GetGroups(Groups[bytes, bytes | None]):
 
     def record(self, value: bytes | None) -> None:
         """Note the result of any get. Only past values tell how large the next ones may be."""
-        if value is not None and len(value) > LARGE_BYTES:
+        if (
+            value is not None
+            and len(value) > LARGE_BYTES
+            and (len(value) > GROUP_BYTES // self.min_size or not self.settings.packed)
+        ):
             self.pause = PAUSE_CALLS
         elif self.pause:
             self.pause -= 1
@@ -164,6 +170,8 @@ class GetGroups(Groups[bytes, bytes | None]):
             return
         if is_result(response, request):
             results[:] = decode(request, response)
+            fitting = GROUP_BYTES * len(calls) // len(response.body)
+            self.max_size = max(self.min_size, min(fitting, MAX_CALLS))
         else:
             self.pause = PAUSE_CALLS
 

@@ -14,6 +14,7 @@
   With a deadline, the nodes themselves refuse a late retry, so the window is DEADLINE_WINDOW_S.
   A write that got no deadline is repeated only while it is known to have failed.
 - If a node of another cluster refuses the request, the loop first searches for the client's own.
+- If a node cannot read a body in MessagePack, the request is sent again at once, in JSON.
 - Containers reuse addresses, so a host name is resolved again for a new connection, unless the
   address has just responded. The last addresses are used while the resolver fails or is silent.
 
@@ -63,6 +64,7 @@ PATIENCE_S = 6.0  # for an attempt that is worth waiting for; a node responds wi
 RESULTS_WITHIN = 120  # bytes of a transaction's response, before its results begin
 UPLOAD_S = 15.0  # a deadline leaves this for an upload, after new writes have stopped using it
 SEARCH_PAUSE_S = 0.05  # between searches for the client's cluster
+UNREADABLE = "bad_json", "transaction_too_large"  # what a node makes of a body that is not JSON
 OTHER_CLUSTER = OUTCOMES["OTHER_CLUSTER"]
 
 T = TypeVar("T")
@@ -176,6 +178,8 @@ class RetryLoop(Generic[T]):
         self.in_flight: dict[int, Connection[Address]] = {}  # the attempts, by descriptor
         self.responded: tuple[Endpoint, int] | None = None  # last endpoint and its status
         self.fallback: Response | None = None  # it has the outcome, but not the results
+        # Attempts that began until then have a body in MessagePack.
+        self.packed_until = -inf if request.json_body is None else inf
 
     def steps(self, error: TransportError | None = None) -> Steps[T]:
         """Run the loop. An attempt may be in flight already, and may have failed with `error`."""
@@ -494,6 +498,8 @@ class RetryLoop(Generic[T]):
             credentials = address.endpoint.credentials
             if response.status in (401, 403) and credentials.has_changed_since(started):
                 self.record_failure(address, Reason("the token was replaced meanwhile"))
+            elif started <= self.packed_until and problem.code in UNREADABLE:
+                self.repeat_in_json(now)
             elif self.fallback is None:  # otherwise the outcome is known
                 self.on_problem(address, problem, response, now - started)
             return None
@@ -508,6 +514,15 @@ class RetryLoop(Generic[T]):
             self.schedule.end_by(now + PATIENCE_S)
             return None
         return response
+
+    def repeat_in_json(self, now: float) -> None:
+        """Start a new round. If the body is at fault, its JSON gets the usual error."""
+        self.packed_until = min(self.packed_until, now)
+        self.request.use_json()
+        if self.request.write:  # a proxy may have tried a node that could read it first
+            self.failures.outcome = OUTCOMES["OUTCOME_UNKNOWN"]
+        self.targets.start_round(without=[each.address for each in self.in_flight.values()])
+        self.schedule.resume_at(self.now())
 
     def on_problem(
         self, address: Address, problem: ErrorResponse, response: Response, seconds: float

@@ -1,6 +1,6 @@
 """A seeded fuzzer for the parsers of dengine: transactions, etcd JSON and the client's HTTP.
 
-    python -m tests.campaigns.fuzz --seconds 600 --seed 1 [--only txn,puts,script,etcd,client]
+    python -m tests.campaigns.fuzz --seconds 600 --seed 1 [--only txn,packed,etcd]
 
 A node must answer every request with a result or a rejection, and accepted requests must replay to
 the same state. A client must turn every response into a result or a dengine error. Each round has
@@ -24,13 +24,17 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 from itertools import count, islice
+from resource import RUSAGE_SELF, getrusage
 from types import SimpleNamespace
 from typing import Any
+
+import msgspec
 
 from dengine import Client, Engine, errors
 from dengine._core.calls.writes import Write
 from dengine._core.store.scan import Part
 from dengine._core.store.txn_builder import build_txn, with_idempotency_key
+from dengine._model.names import MSGPACK
 from dengine._server import gate
 from dengine._server.etcd.gateway import Gateway
 from dengine._server.etcd.messages import ENUMS, MESSAGES
@@ -94,16 +98,19 @@ TOKENS = [
     b"\\ud800",
     b"\xb2",
 ]
+# Headers of MessagePack that claim a huge array, map, string or extension, and deep nesting.
+LENGTHS = [bytes([kind, 255, 255, 255, 255]) for kind in b"\xdd\xdf\xc6\xdb\xc9"]
+LENGTHS += [b"\xdc\x27\x10", b"\x91" * 5000, b"\x81\xa1a" * 2000, b"\xc1", b"\xc0", b"\x92"]
 
 
 # ------------------------------------------------------------------------------------- mutations
-def mutated(rng: random.Random, data: bytes) -> bytes:
+def mutated(rng: random.Random, data: bytes, tokens: list[bytes] = TOKENS) -> bytes:
     out = bytearray(data)
     for _ in range(rng.choice([1, 1, 2, 4])):
         at, size = rng.randrange(len(out) + 1), rng.choice([1, 1, 2, 8])
         new = rng.choice(
             [
-                rng.choice(TOKENS),
+                rng.choice(tokens),
                 rng.randbytes(size),
                 b"",
                 bytes(size),
@@ -181,6 +188,32 @@ def transaction(rng: random.Random, nested: bool = False) -> dict[str, Any]:
 async def txn(rng: random.Random, engine: Engine) -> bool:
     headers = {"idempotency-key": str(rng.random())} if rng.random() < 0.3 else {}
     request = Request("POST", "/txn", "", headers, body_of(rng, transaction(rng)))
+    gate.begin(request, request.path)
+    return await accepted(await transact(engine, LIMITS, request))
+
+
+def as_packed(rng: random.Random, value: Any) -> Any:
+    """Return a part of a transaction with bytes for its text, and now and then a pair."""
+    if isinstance(value, list):
+        pairs = ((rng.choice(KEYS).encode(), rng.choice([b"1", b"", None, 0, 3])) for _ in value)
+        return [next(pairs) if rng.random() < 0.1 else as_packed(rng, each) for each in value]
+    if isinstance(value, dict):
+        return {name: as_packed(rng, each) for name, each in value.items()}
+    if isinstance(value, str):
+        return value.encode(errors="surrogatepass")
+    return min(max(value, -(2**63)), 2**64 - 1) if type(value) is int else value
+
+
+async def packed(rng: random.Random, engine: Engine) -> bool:
+    lists = perturbed(rng, transaction(rng, nested=True), rng.choice([0, 0, 0.02, 0.1]))
+    changes = [(rng.choice(KEYS[:7]).encode(), rng.choice([b"1", None])) for _ in range(100)]
+    is_batch = rng.random() < 0.2
+    body = msgspec.msgpack.encode({"then": changes} if is_batch else as_packed(rng, lists))
+    if rng.random() < 0.4:
+        body = mutated(rng, body, LENGTHS)
+    headers = {"content-type": MSGPACK}
+    headers |= {"idempotency-key": str(rng.random())} if rng.random() < 0.3 else {}
+    request = Request("POST", "/txn", "", headers, body)
     gate.begin(request, request.path)
     return await accepted(await transact(engine, LIMITS, request))
 
@@ -391,7 +424,14 @@ def client(rng: random.Random, tally: Counter[str]) -> None:
 
 
 # ---------------------------------------------------------------------------------------- rounds
-TARGETS = {"txn": txn, "puts": puts, "script": script, "etcd": etcd, "client": None}
+TARGETS = {
+    "txn": txn,
+    "packed": packed,
+    "puts": puts,
+    "script": script,
+    "etcd": etcd,
+    "client": None,
+}
 
 
 def run_round(name: str, seed: int, tally: Counter[str]) -> None:
@@ -425,6 +465,7 @@ def main() -> int:
             break
     for name, tally in tallies.items():
         print(f"{name}: {tally['accepted']} accepted, {tally['refused']} refused")
+    print(f"peak memory: {getrusage(RUSAGE_SELF).ru_maxrss >> 10} MiB")
     print(f"seeds {options.seed} to {seed}: {len(findings)} findings")
     return bool(findings)
 

@@ -90,7 +90,7 @@ class Node:
             if path == "/txn":
                 cluster.transactions += 1
                 reads = msgspec.json.decode(request.partition(b"\r\n\r\n")[2])["then"]
-                body = {"results": [{"value": each["get"]["key"]} for each in reads]}
+                body = {"results": [{"value": each["get"]["key"], "revision": 1} for each in reads]}
             result = cluster.result(body)
             if fault == "unknown":
                 result = response(504, {"code": "outcome_unknown"})

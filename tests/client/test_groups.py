@@ -81,11 +81,25 @@ def test_eventual_gets_send_nothing_that_could_move_the_client(node):
 def test_large_value_ends_grouping_for_a_while(node):
     async def main():
         async with busy_client(node.http) as client:
-            await client.put("large", large := random.randbytes(32_000))
+            await client.put("large", large := random.randbytes(70_000))
             for groups in (1, 0):
                 assert await client.read(["large"] * 20) == [large] * 20
                 assert client.groups() == groups
-            for groups in (0, 1):
+            for is_grouped in (False, True):
+                assert await client.read() == KEYS
+                assert bool(client.groups()) == is_grouped
+
+    run(main())
+
+
+def test_groups_of_large_values_are_smaller(node):
+    async def main():
+        async with busy_client(node.http) as client:
+            await client.put("large", large := random.randbytes(32_000))
+            for groups in (1, 2):
+                assert await client.read(["large"] * 40) == [large] * 40
+                assert client.groups() == groups
+            for groups in (2, 1):
                 assert await client.read() == KEYS
                 assert client.groups() == groups
 

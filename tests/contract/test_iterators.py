@@ -139,7 +139,7 @@ def test_popitem_does_not_call_a_busy_queue_empty(db, typed):
         del db["a"]
         return getattr(db, write)(*args, **named)
 
-    setattr(db, write := "txn" if typed else "delete", write_after_another_worker)
+    setattr(db, write := "_commit" if typed else "delete", write_after_another_worker)
     assert queue.popitem() in [(b"b", b"2"), ("b", 2)]
 
 

@@ -60,3 +60,31 @@ def test_old_proxy_file_with_new_nodes(tmp_path, name, client, monkeypatch):
         ports = [*(node.http for node in nodes), *(node.health for node in nodes)]
         with proxy(name, ports, tmp_path) as front:
             run(OLD if client == "old" else THIS, front)
+
+
+PACKED = """
+import sys, dengine
+from concurrent.futures import ThreadPoolExecutor
+
+def work(n):
+    with dengine.Client(sys.argv[1], timeout=20) as db:
+        rows = {b"%d/%03d" % (n, i): bytes([i, 255]) * 500 for i in range(200)}
+        for _ in range(20):
+            db.update(rows)
+            assert db.get_many(rows) == [*rows.values()]
+            db.transact(lambda t: (t.get_many(rows), t.add("n"), t.delete(min(rows))))
+            assert db.get(min(rows), consistency="linearizable") is None
+        return int(db.get("n", consistency="linearizable"))
+
+with ThreadPoolExecutor(4) as pool:
+    assert max(pool.map(work, range(4))) == 80
+"""
+
+
+@proxies
+def test_packed_bodies_through_a_proxy_to_both_releases(tmp_path, name):
+    with Mixed(tmp_path, {1: OLD, 3: OLD}) as cluster:
+        nodes = cluster.nodes.values()
+        ports = [*(node.http for node in nodes), *(node.health for node in nodes)]
+        with proxy(name, ports, tmp_path) as front:
+            output(THIS, "-c", PACKED, f"127.0.0.1:{front}")

@@ -65,11 +65,41 @@ def txn(name: str) -> Build:
     return build
 
 
+class Reads(dict):
+    """A body in JSON that asks for a response in MessagePack."""
+
+
 def get_many(d: Draw) -> tuple[str, Any]:
     """The client's own request, with the key in question among permitted ones."""
     keys = d.rng.sample([*OWN, d.key()], len(OWN) + 1)
     read = commands.get_many([key.encode() for key in keys], "linearizable")
-    return read.path, json.loads(read.body)
+    return read.path, Reads(json.loads(read.body))
+
+
+class Packed(dict):
+    """A body that is sent in MessagePack."""
+
+
+def packed(name: str) -> Build:
+    def build(d: Draw) -> tuple[str, Any]:
+        fields = {k: v.encode() if isinstance(v, str) else v for k, v in STEPS[name](d).items()}
+        if name == "compare":
+            return "/txn", Packed(compare=[fields | {"value": b"m"}])
+        if d.flag():
+            return "/txn", Packed(compare=[(OWN[0].encode(), 2**62)], otherwise=[{name: fields}])
+        return "/txn", Packed(then=[{name: fields}])
+
+    return build
+
+
+def packed_changes(d: Draw) -> tuple[str, Any]:
+    """A batch, with the key in question among permitted ones."""
+    keys = d.rng.sample([*OWN, d.key()], len(OWN) + 1)
+    return "/txn", Packed(then=[(key.encode(), d.rng.choice([b"1", None])) for key in keys])
+
+
+def packed_revisions(d: Draw) -> tuple[str, Any]:
+    return "/txn", Packed(compare=[(d.key().encode(), d.flag())])
 
 
 def puts(d: Draw) -> tuple[str, Any]:
@@ -109,7 +139,13 @@ REQUESTS: dict[str, list[Build]] = {
     "GET /kv": [lambda d: (f"/kv?{urlencode(d.range())}&reverse={d.flag()}", None)],
     "DELETE /kv": [lambda d: (f"/kv?{urlencode(d.range())}", None)],
     "POST /puts": [puts],
-    "POST /txn": [*map(txn, STEPS), get_many],
+    "POST /txn": [
+        *map(txn, STEPS),
+        *map(packed, STEPS),
+        get_many,
+        packed_changes,
+        packed_revisions,
+    ],
     "POST /leases": [lambda d: ("/leases", {"ttl": 600})],
     "POST /leases/renew": [lambda d: ("/leases/renew", {"ids": [d.lease()]})],
     "GET /leases/{id}": [lambda d: (f"/leases/{d.lease()}", None)],

@@ -55,6 +55,7 @@ def writers(stack, cluster, i, token):
         lambda db, key: db.delete_range(key),
         lambda db, key: db.txn([{"key": key, "exists": True}], [{"delete": {"key": key}}]),
         lambda db, key: db.transact(lambda t: t.put(key, "3")),
+        lambda db, key: db.transact(lambda t: (t.delete(key), t.put(f"{key}/b", "3", ttl=600))),
         leased,
         locked,
     ]

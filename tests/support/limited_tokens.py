@@ -17,11 +17,12 @@ from typing import Any
 
 import msgspec
 
+from dengine._model.names import MSGPACK
 from dengine._server.route_table import CLIENT, ETCD, HEALTH, ROUTES, Route
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.grpc_client import PATHS, Channel, StatusError
 from tests.security.harness import create_token
-from tests.security.requests import OTHERS, OWN, REQUESTS, Build, Draw
+from tests.security.requests import OTHERS, OWN, REQUESTS, Build, Draw, Packed, Reads
 from tests.support.cluster import Cluster, eventually, request
 
 SECRET = "z" * 12  # in all other values, and in the keys that the token cannot guess
@@ -158,10 +159,13 @@ class Race:
 
         def send(built: Any) -> Callable[[], tuple[bool, bytes]]:
             target, fields = built if isinstance(built, tuple) else (path, built)
-            body = b"" if fields is None else msgspec.json.encode(fields)
+            codec = msgspec.msgpack if isinstance(fields, Packed) else msgspec.json
+            body = b"" if fields is None else codec.encode(fields)
+            header = {Packed: "Content-Type", Reads: "Accept"}.get(type(fields))
+            more = f"{header}: {MSGPACK}\r\n" if header else ""
             link.sendall(
                 f"{method} {target} HTTP/1.1\r\nHost: a\r\nContent-Length: {len(body)}\r\n"
-                f"Authorization: {self.token['Authorization']}\r\n\r\n".encode()
+                f"{more}Authorization: {self.token['Authorization']}\r\n\r\n".encode()
                 + body
             )
             return receive

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, Literal, NamedTuple, Protocol
 
 from dengine._model.arguments import Duration, Fence, LeaseOrId
-from dengine._model.outcomes import Operations, Outcome
+from dengine._model.outcomes import Operations, Outcome, PackedOperations
 from dengine._model.types import Bytes, Write
 
 RangePart = Literal["items", "keys", "values"]
@@ -38,6 +38,10 @@ class Writes(Protocol):
     def txn(
         self, compare: Operations, then: Operations, otherwise: Operations
     ) -> Write[Outcome]: ...
+    def packed_txn(
+        self, compare: PackedOperations, then: PackedOperations, otherwise: Operations
+    ) -> Write[Outcome]:
+        """Build a transaction that may have pairs. Its outcome need not have results."""
 
 
 class MachineCalls(Protocol):

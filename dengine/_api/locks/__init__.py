@@ -54,7 +54,7 @@ from dengine._model.arguments import Duration, Fence, RangeArguments, as_bytes, 
 from dengine._model.interrupts import ignoring_watch_timeout
 from dengine._model.names import WAITERS as WAITERS
 from dengine._model.names import masked_lock
-from dengine._model.outcomes import Operations, Outcome, fence_error
+from dengine._model.outcomes import Operations, Outcome, PackedOperations, fence_error
 from dengine._model.types import Bytes, Write, public
 from dengine._system.clock import monotonic
 from dengine._system.fork_hooks import call_after_fork
@@ -566,9 +566,9 @@ class Lock(BaseLock[threading.Event]):
 
 
 def fenced(
-    build: Callable[[Operations, Operations, Operations], Write[Outcome]],
-    compare: Operations,
-    then: Operations,
+    build: Callable[[Any, Any, Any], Write[Outcome]],
+    compare: PackedOperations,
+    then: PackedOperations,
     otherwise: Operations,
     fence: object,
 ) -> Write[Outcome]:

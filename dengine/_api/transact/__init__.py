@@ -30,6 +30,7 @@ from dengine._model.arguments import (
     check_bounds_to_delete,
     check_increment,
     pairs_of,
+    seconds,
 )
 from dengine._model.types import Bytes
 from dengine._system.clock import monotonic
@@ -100,16 +101,19 @@ class Writes:
             ttl: As in `Database.put`.
             lease: As in `Database.put`.
         """
+        if ttl is None and lease is None:
+            self._record.write(key, value if type(value) is bytes else as_bytes(value))
+            return
         fields: Fields = {"key": as_bytes(key), "value": as_bytes(value)}
         if ttl is not None:
-            fields["ttl"] = ttl
+            fields["ttl"] = seconds(ttl)
         if lease is not None:
             fields["lease"] = lease
-        self._record.add_write("put", fields)
+        self._record.put_with_options(fields)
 
     def delete(self, key: Bytes) -> None:
         """Delete a key, if it exists, when the transaction commits. This does not read the key."""
-        del self[key]
+        self._record.write(key, None)
 
     def update(
         self,
@@ -119,7 +123,7 @@ class Writes:
     ) -> None:
         """Set keys as `dict.update` does, when the transaction commits."""
         for key, value in chain(pairs_of(other), more.items()):
-            self._record.add_write("put", {"key": as_bytes(key), "value": as_bytes(value)})
+            self._record.write(key, as_bytes(value))
 
     def add(self, key: Bytes, n: int = 1, *, ttl: Duration | None = None) -> None:
         """Add `n` to a counter when the transaction commits. See `Database.add`.
@@ -127,11 +131,12 @@ class Writes:
         This does not read the key, so other changes to it cause no conflict. If the transaction
         reads the key afterwards, it gets the sum, and such changes do cause one.
         """
-        self._record.amend("add", {"key": as_bytes(key), "n": check_increment(n), "ttl": ttl})
+        fields: Fields = {"key": as_bytes(key), "n": check_increment(n), "ttl": seconds(ttl)}
+        self._record.amend("add", fields)
 
     def touch(self, key: Bytes, ttl: Duration | None) -> None:
         """Replace the TTL of a key, if it exists, at the commit. This does not read the key."""
-        self._record.amend("touch", {"key": as_bytes(key), "ttl": ttl})
+        self._record.amend("touch", {"key": as_bytes(key), "ttl": seconds(ttl)})
 
     def delete_range(
         self, prefix: Bytes | None = None, start: Bytes | None = None, end: Bytes | None = None
@@ -147,11 +152,11 @@ class Writes:
         self.delete_range(start=b"\0")
 
     def __setitem__(self, key: Bytes, value: Bytes) -> None:
-        self._record.add_write("put", {"key": as_bytes(key), "value": as_bytes(value)})
+        self._record.write(key, value if type(value) is bytes else as_bytes(value))
 
     def __delitem__(self, key: Bytes) -> None:
         """Delete a key when the transaction commits. Deleting a missing key is not an error."""
-        self._record.add_write("delete", {"key": as_bytes(key)})
+        self._record.write(key, None)
 
 
 class AsyncTransactionBase(Writes, AsyncRanges):

@@ -24,12 +24,13 @@ from dengine._model.arguments import (
     is_empty_range,
 )
 from dengine._model.interrupts import pass_interrupt
-from dengine._model.outcomes import Operations
+from dengine._model.outcomes import PackedOperations
 from dengine._model.types import Bytes, Entry, public
 from dengine._system.clock import monotonic
 from dengine.errors import LeaseLostError, RequestError
 
 T = TypeVar("T")
+Commit = Callable[[PackedOperations, PackedOperations], Awaitable[bool]]
 
 
 class AsyncReader(Protocol):
@@ -90,12 +91,12 @@ class AsyncTransaction(AsyncTransactionBase):
         """Return the values of up to 10,000 keys in one request, with None for a missing key."""
         record = self._record
         names = check_keys(keys)
-        if unread := [key for key in dict.fromkeys(names) if not record.has_key(key)]:
+        if unread := record.unknown(names):
             try:
                 record.add_reads(unread, await self._reader.entries(unread))
             except RevisionGoneError as error:
                 record.fail_read(error)
-        return [record.value(key, None) for key in names]
+        return record.values(names)
 
     @overload
     async def pop(self, key: Bytes) -> bytes: ...
@@ -218,7 +219,7 @@ class AsyncTransaction(AsyncTransactionBase):
 async def run_async(
     function: Callable[[AsyncTransaction], Awaitable[T]],
     begin: Callable[[], Awaitable[tuple[AsyncReader, bool]]],
-    commit: Callable[[Operations, Operations], Awaitable[bool]],
+    commit: Commit,
     retries: Retries,
 ) -> T:
     """Run `function` until it commits, and return its result.
@@ -266,9 +267,7 @@ async def run_async(
             await held.aclose()
 
 
-async def commit_with_lease(
-    record: Record, backend: Any, commit: Callable[[Operations, Operations], Awaitable[bool]]
-) -> bool:
+async def commit_with_lease(record: Record, backend: Any, commit: Commit) -> bool:
     """Commit again if the key whose TTL or lease is to be kept has one. Its read did not tell."""
     if (put := record.keeping) is None:
         return False

@@ -26,12 +26,13 @@ from dengine._model.arguments import (
     is_empty_range,
 )
 from dengine._model.interrupts import pass_interrupt
-from dengine._model.outcomes import Operations
+from dengine._model.outcomes import PackedOperations
 from dengine._model.types import Bytes, Entry, public
 from dengine._system.clock import monotonic
 from dengine.errors import LeaseLostError, RequestError
 
 T = TypeVar("T")
+Commit = Callable[[PackedOperations, PackedOperations], bool]
 
 
 class Reader(Protocol):
@@ -92,12 +93,12 @@ class Transaction(TransactionBase):
         """Return the values of up to 10,000 keys in one request, with None for a missing key."""
         record = self._record
         names = check_keys(keys)
-        if unread := [key for key in dict.fromkeys(names) if not record.has_key(key)]:
+        if unread := record.unknown(names):
             try:
                 record.add_reads(unread, self._reader.entries(unread))
             except RevisionGoneError as error:
                 record.fail_read(error)
-        return [record.value(key, None) for key in names]
+        return record.values(names)
 
     @overload
     def pop(self, key: Bytes) -> bytes: ...
@@ -220,7 +221,7 @@ class Transaction(TransactionBase):
 def run(
     function: Callable[[Transaction], T],
     begin: Callable[[], tuple[Reader, bool]],
-    commit: Callable[[Operations, Operations], bool],
+    commit: Commit,
     retries: Retries,
 ) -> T:
     """Run `function` until it commits, and return its result.
@@ -270,9 +271,7 @@ def run(
             held.close()
 
 
-def commit_with_lease(
-    record: Record, backend: Any, commit: Callable[[Operations, Operations], bool]
-) -> bool:
+def commit_with_lease(record: Record, backend: Any, commit: Commit) -> bool:
     """Commit again if the key whose TTL or lease is to be kept has one. Its read did not tell."""
     if (put := record.keeping) is None:
         return False

@@ -11,13 +11,15 @@ would have the same result at the commit:
 from __future__ import annotations
 
 import re
+from bisect import bisect_left
 from collections.abc import Iterable, Sequence
+from operator import itemgetter
 from typing import Any, NoReturn, NotRequired, TypedDict, TypeVar
 
-from dengine._model.arguments import MAX_KEYS, Duration, LeaseOrId, RangeArguments
-from dengine._model.names import is_lock, masked
-from dengine._model.outcomes import Operations, failure
-from dengine._model.types import Item
+from dengine._model.arguments import MAX_KEYS, LeaseOrId, RangeArguments, as_bytes
+from dengine._model.names import WAITERS, is_lock, masked
+from dengine._model.outcomes import PackedOperations, failure
+from dengine._model.types import Bytes, Item
 from dengine.errors import RequestError, TooLargeError, UnavailableError
 
 MAX_KEY_BYTES = 4096
@@ -39,7 +41,7 @@ class Fields(TypedDict):
     key: bytes
     value: NotRequired[bytes]
     n: NotRequired[int]
-    ttl: NotRequired[Duration | None]
+    ttl: NotRequired[float | None]
     lease: NotRequired[LeaseOrId]
 
 
@@ -64,8 +66,9 @@ class Record:
         self.ranges: dict[tuple[Bounds, int, bool, int], None] = {}
         self.known: dict[tuple[Bounds, bool], Values] = {}  # those that were read to their end
         self.cleared: tuple[Bounds, ...] = ()
-        self.writes: dict[bytes, Operation] = {}  # the last put or delete of each key
-        self.amendments: dict[bytes, list[Operation]] = {}  # each add and touch since then
+        self.writes: dict[bytes, bytes | None] = {}  # the last put of each key, or None to delete
+        # Each add and touch since then. A put with a TTL or a lease also stands here, as the first.
+        self.amendments: dict[bytes, list[Operation]] = {}
         self.keeping: Fields | None = None  # a put that leaves the key's lease as it is
         self.is_outdated = False  # a read lost its revision, even if the function caught the error
         self.is_closed = False  # the function has returned
@@ -73,12 +76,18 @@ class Record:
         self.error: Exception | None = None
 
     # ------------------------------------------------------------------------------------- writes
-    def add_write(self, operation: str, fields: Fields) -> None:
+    def write(self, key: Bytes, value: bytes | None) -> None:
+        """Record a plain put, or without a value a delete."""
+        name = key.encode() if type(key) is str else as_bytes(key)
         if self.is_closed:
             raise closed()
         if self.amendments:
-            self.amendments.pop(fields["key"], None)
-        self.writes[fields["key"]] = {operation: fields}
+            self.amendments.pop(name, None)
+        self.writes[name] = value
+
+    def put_with_options(self, fields: Fields) -> None:
+        self.write(fields["key"], fields["value"])
+        self.amendments[fields["key"]] = [{"put": fields}]
 
     def amend(self, operation: str, fields: Fields) -> None:
         """Record an add or a touch, whose effect depends on what the key has at the commit."""
@@ -104,7 +113,7 @@ class Record:
     def put_with_same_lease(self, key: bytes, value: bytes) -> None:
         """Record the only write, a put of a key that was read, which keeps its TTL or lease."""
         self.keeping = {"key": key, "value": value}
-        self.writes[key] = {"put": self.keeping}
+        self.writes[key] = value
 
     # --------------------------------------------------------------------------------------- keys
     def has_key(self, key: bytes) -> bool:
@@ -116,23 +125,30 @@ class Record:
             or (self.is_cleared(key) if self.cleared else False)
         )
 
+    def unknown(self, keys: list[bytes]) -> list[bytes]:
+        """Return the keys that have yet to be read, each once."""
+        if self.writes or self.reads or self.in_ranges or self.cleared:
+            return [key for key in dict.fromkeys(keys) if not self.has_key(key)]
+        return [*dict.fromkeys(keys)]
+
     def add_reads(self, keys: Sequence[bytes], found: Iterable[Read | None]) -> None:
         """Record keys that were read at one revision."""
         before = len(self.reads)
-        for key, read in zip(keys, found, strict=True):
-            self.reads.setdefault(key, read)
+        add_new(self.reads, zip(keys, found, strict=True))
         self.read_together += max(len(self.reads) - before - 1, 0)
 
     def seen(self, key: bytes) -> bytes | None:
         """Return the value of a key if that needs no read."""
-        return self.value(key, None) if self.has_key(key) else None
+        if key in self.writes or self.amendments or self.cleared:
+            return self.value(key, None) if self.has_key(key) else None
+        read = self.reads[key] if key in self.reads else self.in_ranges.get(key)
+        return read and read[1]
 
     def value(self, key: bytes, default: T) -> bytes | T:
         """Return the value of a known key, as the transaction sees it."""
         value = None
-        if (write := self.writes.get(key)) is not None:
-            if "put" in write:
-                value = write["put"]["value"]
+        if key in self.writes:
+            value = self.writes[key]
         elif not (self.cleared and self.is_cleared(key)):
             read = self.reads[key] if key in self.reads else self.in_ranges[key]
             if read is not None:
@@ -140,6 +156,15 @@ class Record:
         if self.amendments:
             value = self.amended(key, value)
         return default if value is None else value
+
+    def values(self, keys: list[bytes]) -> list[bytes | None]:
+        """The same for many keys, with None for those that are missing."""
+        if self.is_changed() or self.in_ranges:
+            return [self.value(key, None) for key in keys]
+        return [read and read[1] for read in map(self.reads.__getitem__, keys)]
+
+    def is_changed(self) -> bool:
+        return bool(self.writes or self.amendments or self.cleared)
 
     def amended(self, key: bytes, value: bytes | None) -> bytes | None:
         """Return what the key's adds make of a value. Raise the error that the commit would."""
@@ -177,11 +202,9 @@ class Record:
         if (selected := self.select(of, stored, is_whole, True)) is None:
             return None
         bounds, result = selected
-        if bounds != of[:3]:
-            found = [read for read in found if is_within(read[0], bounds)]
-        for read in found:
-            self.in_ranges.setdefault(read[0], read)
-        newest = max([revision for _, _, revision in found], default=0)
+        found = found[: count_within([*stored], bounds)]
+        add_new(self.in_ranges, zip(stored, found, strict=False))
+        newest = max(map(itemgetter(2), found), default=0)
         self.ranges[bounds, len(found), True, newest] = None
         return result
 
@@ -192,8 +215,7 @@ class Record:
         if (selected := self.select(of, dict.fromkeys(keys, b""), is_whole, False)) is None:
             return None
         bounds, result = selected
-        count = len(keys) if bounds == of[:3] else sum(is_within(key, bounds) for key in keys)
-        self.ranges[bounds, count, False, revision] = None
+        self.ranges[bounds, count_within(keys, bounds), False, revision] = None
         return result
 
     def select(
@@ -216,14 +238,23 @@ class Record:
     ) -> Values:
         """Return the result of a range, given all that is stored within `bounds`."""
         _, _, _, limit, reverse, skip_locks = of
+        if not (
+            self.is_changed()
+            or reverse
+            or (limit is not None and len(stored) > limit)
+            or (skip_locks and WAITERS in b"".join(stored))
+        ):
+            keys = [*stored]  # in the order of the first read, which may have been reversed
+            if keys[:1] <= keys[-1:]:
+                return stored
         found = stored.copy()
         if self.cleared:
             found = {key: value for key, value in found.items() if not self.is_cleared(key)}
-        for key, write in self.writes.items():
+        for key, value in self.writes.items():
             if is_within(key, bounds):
                 found.pop(key, None)
-                if "put" in write:
-                    found[key] = write["put"]["value"]
+                if value is not None:
+                    found[key] = value
         for key, operations in self.amendments.items():
             if is_within(key, bounds) and any("add" in each for each in operations):
                 found.setdefault(key, b"0")
@@ -236,7 +267,7 @@ class Record:
         return result
 
     # ------------------------------------------------------------------------------------- commit
-    def txn(self, one_revision: bool) -> tuple[Operations, Operations] | None:
+    def txn(self, one_revision: bool) -> tuple[PackedOperations, PackedOperations] | None:
         """Return the comparisons and operations to commit, if any.
 
         A run that raised writes nothing. Reads need comparing unless they were of one revision.
@@ -244,19 +275,15 @@ class Record:
         if self.error is None and (self.amendments or self.cleared):
             return self.compare(), self.operations()
         if self.error is None and self.writes:
-            return self.compare(), [*self.writes.values()]
+            return self.compare(), [*self.writes.items()]
         if not one_revision and len(self.reads) - self.read_together + len(self.ranges) > 1:
             return self.compare(), []
         return None
 
-    def compare(self) -> Operations:
+    def compare(self) -> PackedOperations:
         """Return the comparisons that validate the read set."""
-        comparisons: list[dict[str, object]] = []
-        for key, read in self.reads.items():
-            revision = 0
-            if read is not None:
-                _, _, revision = read
-            comparisons.append({"key": key, "revision": revision})
+        comparisons: list[tuple[bytes, int] | dict[str, object]]
+        comparisons = [(key, read[2] if read else 0) for key, read in self.reads.items()]
         if self.keeping is not None:
             comparisons.append({"key": self.keeping["key"], "lease": 0})
         for (prefix, start, end), count, has_values, revision in self.ranges:
@@ -268,17 +295,19 @@ class Record:
                 comparisons.append({**bounds, "created": {"<": revision + 1}})
         return comparisons
 
-    def operations(self) -> Operations:
+    def operations(self) -> PackedOperations:
         deletions = [
             {"delete_range": {"prefix": prefix, "start": start, "end": end or None}}
             for prefix, start, end in self.cleared
         ]
         amendments = [each for operations in self.amendments.values() for each in operations]
-        return [*deletions, *self.writes.values(), *amendments]
+        with_options = {each["put"]["key"] for each in amendments if "put" in each}
+        changes = [each for each in self.writes.items() if each[0] not in with_options]
+        return [*deletions, *changes, *amendments]
 
     def reword(self, error: RequestError) -> None:
         """Make an error of the commit speak of reads and writes, and not of `txn`'s lists."""
-        operations: Sequence[Any] = self.operations() if self.error is None else ()
+        operations = [*map(as_dict, self.operations() if self.error is None else ())]
 
         def place(match: re.Match[str]) -> str:
             if match[1] == "compare":
@@ -330,6 +359,25 @@ class Record:
         if self.error is not None:
             raise self.error
         return self.result
+
+
+def add_new(known: dict[bytes, T], found: Iterable[tuple[bytes, T]]) -> None:
+    """Add the reads of keys that have none yet."""
+    if known:
+        found = [each for each in found if each[0] not in known]
+    known.update(found)
+
+
+def as_dict(operation: Any) -> Any:
+    if not isinstance(operation, tuple):
+        return operation
+    key, value = operation
+    return {"delete": {"key": key}} if value is None else {"put": {"key": key, "value": value}}
+
+
+def count_within(keys: list[bytes], bounds: Bounds) -> int:
+    """Return how many keys of a range, in the order of its read, lie in its first part `bounds`."""
+    return bisect_left(keys, True, key=lambda key: not is_within(key, bounds))
 
 
 def is_within(key: bytes, bounds: Bounds) -> bool:

@@ -86,10 +86,23 @@ class View(Sealed, Generic[T]):
         return self._prefix + key
 
     def _keys(self, keys: Iterable[str]) -> list[str]:
-        return [self._key(key) for key in check_key_list(keys)]
+        prefix = self._prefix
+        return [
+            prefix + key if type(key) is str else self._key(key) for key in check_key_list(keys)
+        ]
 
     def _decode(self, key: str, data: bytes | None, default: object = None) -> Any:
         return default if data is None else self._codec.decode(key, data)
+
+    def _decode_many(self, keys: list[str], found: list[bytes | None]) -> list[T | None]:
+        loads = self._loads
+        values: list[T | None] = []
+        try:
+            for data in found:
+                values.append(None if data is None else loads(data))
+        except Exception as error:
+            raise decode_error(keys[len(values)], error) from None
+        return values
 
     def _bound(self, bound: str | None) -> bytes:
         """Return a range's start or end for the store. A page's `next` need not be UTF-8."""

@@ -123,7 +123,7 @@ class Typed(TypedBase[T]):
         """Return the values of several keys at one revision, with None for a missing key."""
         names = self._keys(keys)
         found = self._store.get_many(names, consistency=consistency, timeout=timeout)
-        return [*map(self._decode, names, found)]
+        return self._decode_many(names, found)
 
     def put(
         self,

@@ -2,7 +2,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from dengine._model.arguments import Duration, Fence, LeaseOrId
-from dengine._model.outcomes import Operations, Outcome
+from dengine._model.outcomes import Operations, Outcome, PackedOperations
 from dengine._model.types import Bytes
 
 T = TypeVar("T")
@@ -62,6 +62,11 @@ def txn(
     compare: Operations = (), then: Operations = (), otherwise: Operations = ()
 ) -> Write[Outcome]:
     """Build a transaction. See Database.txn."""
+
+def packed_txn(
+    compare: PackedOperations, then: PackedOperations, otherwise: Operations
+) -> Write[Outcome]:
+    """Build a transaction that may have pairs. Its outcome has no results."""
 
 def as_bytes(x: object) -> bytes:
     """Convert a key or value to bytes. Raise TypeError unless it is bytes-like or str."""

@@ -4,6 +4,7 @@ The classes differ only in how they send a command and wait for it. Writes with 
 transactions, which store/txn_builder encodes. dengine/_api/ documents the public methods.
 """
 cimport cython
+from libc.stdint cimport int64_t, uint64_t
 
 from dengine._core.store.batch cimport CREATED, Changes
 from dengine._core.store.command cimport (BATCH, DELETE, DELETE_IF, IS_REVISION, PUT, PUT_IF,
@@ -31,6 +32,7 @@ cdef extern from "<pthread.h>" nogil:
 
 cdef object PUT_NAME = "put"                            # interned, so `is` usually finds it
 cdef object build_txn = txn_builder.build_txn           # saves a lookup per transaction
+cdef object build_add = txn_builder.build_add
 
 
 cdef void mark_forked() noexcept nogil:
@@ -177,12 +179,11 @@ def delete(key, if_revision=None, fence=None):
 
 
 def add(key, n=1, ttl=None):
-    return Write(txn_builder.build_add(key, n, ttl), sum_result)
+    return make_named_tuple(Write, (build_add(key, n, ttl), sum_result))
 
 
 def sum_result(raw):
-    number = raw[2]                             # unsigned in the core
-    return number - 2**64 if number >= 2**63 else number
+    return <int64_t><uint64_t>(<tuple>raw)[2]   # unsigned in the core
 
 
 def lock(key, value, lease, ttl):
@@ -240,6 +241,14 @@ cdef int raise_failed_compare(object raw, object fence, list conditions) except 
 def txn(compare=(), then=(), otherwise=()):
     command = build_txn(compare, then, otherwise)
     return make_named_tuple(Write, (command, branches_of(then, otherwise)))
+
+
+def packed_txn(compare, then, otherwise):
+    return make_named_tuple(Write, (build_txn(compare, then, otherwise, True), without_results))
+
+
+def without_results(raw):
+    return make_named_tuple(Outcome, ((<tuple>raw)[0], (<tuple>raw)[1], None))
 
 
 @cython.final

@@ -1,13 +1,9 @@
 from collections.abc import Sequence
 from typing import Any
 
-from dengine._model.outcomes import Operations
+from dengine._model.outcomes import Operations, PackedOperations
 
 EXAMPLE: str
-PUTS: bytes  # how a client's batch begins
-
-def read_puts(body: bytes) -> tuple[Operations, Operations, Operations] | None:
-    """A quick `read_txn` for a client's batch of puts. Return None for anything else."""
 
 def read_txn(body: bytes) -> tuple[Operations, Operations, Operations]:
     """Return `compare`, `then` and `otherwise`, with their base64 fields decoded.
@@ -17,7 +13,7 @@ def read_txn(body: bytes) -> tuple[Operations, Operations, Operations]:
     """
 
 def response_parts(
-    then: Operations,
+    then: PackedOperations,  # with pairs only if it has no results
     otherwise: Operations,
     succeeded: bool,
     revision: int,

@@ -1,6 +1,5 @@
 """Converts the JSON of POST /txn to and from Python values. store/txn_builder validates them."""
-from msgspec import defstruct
-from msgspec.json import Decoder, decode
+from msgspec.json import decode
 
 from libc.stdint cimport int64_t, uint64_t
 from libc.stdlib cimport free
@@ -12,7 +11,6 @@ from dengine.errors import RequestError
 
 cdef enum:
     DEPTH = 7                   # JSON nesting down to a comparison in a nested transaction
-    MAX_PUTS_BYTES = 2 << 20    # such a batch of puts cannot have too many values to decode
 
 EXAMPLE = '{"compare": [{"key": "a", "revision": 5}], "then": [{"delete": {"key": "a"}}]}'
 cdef frozenset LISTS = frozenset(("compare", "then", "otherwise"))
@@ -20,26 +18,6 @@ cdef dict SHORT_NAMES = {"key_base64": "key", "value_base64": "value"}     # sav
 # The start of each result that has a single field.
 cdef dict FIELDS = {"delete": b'{"deleted":', "count": b'{"count":', "add": b'{"value":',
                     "delete_range": b'{"deleted":', "touch": b'{"touched":'}
-
-
-def exact(name, *fields):
-    return defstruct(name, fields, forbid_unknown_fields=True, gc=False)
-
-
-# A client's batch of puts. With these types, it is decoded three times as fast.
-PUTS = b'{"then":[{"put":{"key_base64":'
-Put = exact("Put", ("put", exact("Pair", ("key_base64", bytes), ("value_base64", bytes))))
-cdef object decode_puts = Decoder(exact("Puts", ("then", list[Put]))).decode
-
-
-def read_puts(bytes body not None):
-    if len(body) > MAX_PUTS_BYTES or not body.startswith(PUTS):
-        return None
-    try:
-        pairs = [each.put for each in decode_puts(body).then]
-    except ValueError:                          # it has more, or an error to be explained
-        return None
-    return (), [{"put": {"key": p.key_base64, "value": p.value_base64}} for p in pairs], ()
 
 
 def read_txn(bytes body not None) -> tuple:

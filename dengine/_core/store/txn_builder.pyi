@@ -1,4 +1,4 @@
-from dengine._model.outcomes import Operations
+from dengine._model.outcomes import PackedOperations
 from dengine._model.types import Bytes
 
 def build_delete_range(
@@ -6,8 +6,17 @@ def build_delete_range(
 ) -> bytes:
     """Encode a command that deletes the first `limit` keys of a range."""
 
-def build_txn(compare: Operations, then: Operations, otherwise: Operations) -> bytes:
-    """Encode a transaction. Comparisons and operations are dicts, as in the JSON body of /txn."""
+def build_txn(
+    compare: PackedOperations,
+    then: PackedOperations,
+    otherwise: PackedOperations,
+    takes_pairs: bool = False,
+) -> bytes:
+    """Encode a transaction. Comparisons and operations are dicts, as in the JSON body of /txn.
+
+    A pair, which needs `takes_pairs`, gives the same command as the dict that it stands for. So a
+    retry is recognized in either form.
+    """
 
 def with_idempotency_key(command: bytes, idempotency: bytes) -> bytes:
     """Add an Idempotency-Key to a command. Equal commands count as the same request."""

@@ -63,6 +63,7 @@ cdef class TxnBuilder:
     cdef size_t part_at
     cdef uint32_t count         # comparisons and operations
     cdef uint8_t flags          # TIMED and TOUCHES, as the operations so far require them
+    cdef bint takes_pairs       # see PackedOperations
 
     def __dealloc__(self):
         free(self.data)
@@ -293,9 +294,10 @@ cdef int check_branches(Reader r, size_t key_bytes, size_t value_bytes) except -
 
 
 # ---------------------------------------------------------------------------------- from dicts
-def build_txn(compare, then, otherwise) -> bytes:
+def build_txn(compare, then, otherwise, bint takes_pairs=False) -> bytes:
     """Encode a transaction. Comparisons and operations are dicts, as in the JSON body of /txn."""
     cdef TxnBuilder builder = TxnBuilder.__new__(TxnBuilder)
+    builder.takes_pairs = takes_pairs
     write_branches(builder, compare, then, otherwise, False)
     return builder.command()
 
@@ -364,6 +366,10 @@ cdef int read_comparison(TxnBuilder builder, object spec) except -1:
     cdef PyObject *given_name
     cdef PyObject *given_value
     cdef Py_ssize_t position = 0
+    if builder.takes_pairs and type(spec) is tuple:
+        key_argument, expected = <tuple>spec
+        return builder.compare(MODIFIED, EQUAL, False, key_of(key_argument), None, None,
+                               check_unsigned(expected, "revision", 0, <uint64_t>-1))
     if not isinstance(spec, dict):
         raise RequestError(f"{short_repr(spec)} is not a comparison; use a dict such as "
                            '{"key": "a", "revision": 5}')
@@ -430,6 +436,11 @@ cdef int read_operation(TxnBuilder builder, object spec, bint nested) except -1:
     cdef PyObject *key
     cdef PyObject *value
     cdef Py_ssize_t position = 0
+    if builder.takes_pairs and type(spec) is tuple:
+        name, argument = <tuple>spec
+        if argument is None:
+            return builder.operation(REMOVE, 0, key_of(name), None, None, 0)
+        return set_key(builder, name, argument, None, None)
     if not isinstance(spec, dict) or len(<dict>spec) != 1:
         raise RequestError(f"{short_repr(spec)} is not an operation; use a dict with one of "
                            f"{', '.join(FIELDS)}, "
@@ -497,7 +508,10 @@ cdef int set_key(TxnBuilder builder, object key, object value, object ttl, objec
 
 
 cdef int add_to(TxnBuilder builder, object key, object n, object ttl) except -1:
-    cdef int64_t number = check_integer(n, "n", -2**63, 2**63 - 1)
+    cdef int overflow = 1
+    cdef int64_t number = PyLong_AsLongLongAndOverflow(n, &overflow) if PyLong_CheckExact(n) else 0
+    if overflow:
+        number = check_integer(n, "n", -2**63, 2**63 - 1)
     return builder.operation(ADD, 0 if ttl is None else TTL, key_of(key), None,
                              PyBytes_FromStringAndSize(<char *>&number, sizeof(number)),
                              0 if ttl is None else milliseconds(ttl))

@@ -24,7 +24,8 @@ class NodeLimits(msgspec.Struct):
     """The maximum sizes of a key, a value and a request body, and the cluster version (`level`).
 
     `consistency` is the default of this node's reads, and `puts` how many POST /puts takes.
-    `unavailable` says why it cannot serve, or is null.
+    `unavailable` says why it cannot serve, or is null. `packed` says that POST /txn takes
+    MessagePack.
     """
 
     key_bytes: int
@@ -34,6 +35,7 @@ class NodeLimits(msgspec.Struct):
     consistency: str
     puts: int = MAX_PUTS
     unavailable: str | None = None
+    packed: bool = True
 
 
 class NodeRole(msgspec.Struct):

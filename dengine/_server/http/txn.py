@@ -6,6 +6,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable
 from contextlib import suppress
+from itertools import repeat
 from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qs
 
@@ -14,8 +15,9 @@ from msgspec.json import encode
 from dengine._api.deletions import delete_in_chunks
 from dengine._core.calls.engine import EngineBase, write_expires_ms
 from dengine._core.calls.writes import TxnResult
+from dengine._core.http.access import Permission
 from dengine._core.http.body import without_bom
-from dengine._core.http.txn_json import EXAMPLE, PUTS, read_puts, read_txn, response_parts
+from dengine._core.http.txn_json import EXAMPLE, read_txn, response_parts
 from dengine._core.store.txn import is_read_only
 from dengine._core.store.txn_builder import (
     build_delete_range,
@@ -24,10 +26,12 @@ from dengine._core.store.txn_builder import (
     with_idempotency_key,
 )
 from dengine._model.arguments import CONSISTENCIES
+from dengine._model.names import MSGPACK
 from dengine._model.outcomes import OUTCOMES, sentence
 from dengine._security.permissions import authorize, authorize_txn
 from dengine._server import gate
 from dengine._server.gate import incidents
+from dengine._server.http import packed
 from dengine._server.http.handler import (
     INLINE_BYTES,
     Request,
@@ -44,12 +48,13 @@ from dengine._system.clock import monotonic
 from dengine.errors import Error, RequestError, TooLargeError
 
 if TYPE_CHECKING:
-    from dengine._model.outcomes import Operations
+    from dengine._model.outcomes import Operations, PackedOperations
     from dengine._model.types import Consistency
     from dengine.config._schema import Limits
 
 NO_KEY = 404, OUTCOMES["NO_KEY"].code
 MAX_COMMIT_S = 5.0  # the rest of a longer commit counts as a pause of the process
+INLINE_PACKED_BYTES = 2 << 20  # these take about as long as INLINE_BYTES of JSON
 BOUNDS = ("prefix", "start", "end", "limit")
 USUAL_QUERIES: dict[str, Consistency] = {  # quicker than `parse_query`
     "": "linearizable",
@@ -59,50 +64,69 @@ USUAL_QUERIES: dict[str, Consistency] = {  # quicker than `parse_query`
 
 async def transact(engine: EngineBase, limits: Limits, request: Request) -> Response:
     """Serve POST /txn."""
+    is_packed = request.headers.get("content-type") == MSGPACK
+    # Checking the permission for each key takes longer than decoding a packed body.
+    is_quick = is_packed and request.caller.permissions & Permission.ADMIN
     try:
         check_conditions(request, "put the condition in `compare` instead")
         consistency = USUAL_QUERIES.get(request.query) or parse_query(request.query)
-        # A batch is decoded faster, and the trip to a thread would take half as long again.
-        if len(request.body) <= INLINE_BYTES * (4 if request.body.startswith(PUTS) else 1):
-            then, otherwise, command, deletes = parse(request, limits)
+        if len(request.body) <= (INLINE_PACKED_BYTES if is_quick else INLINE_BYTES):
+            then, otherwise, command = parse(request, limits, is_packed)
         else:
-            then, otherwise, command, deletes = await asyncio.to_thread(parse, request, limits)
+            then, otherwise, command = await asyncio.to_thread(parse, request, limits, is_packed)
         if is_read_only(command):
             idempotency_key(request)  # a retry reads again, but the key must be valid
             result = await gate.evaluate(engine, consistency, command)
         else:
             result = await commit(engine, request, command)
-            if deletes:
+            if is_packed or b'"delete' in request.body:
                 note_deletions(then if result.succeeded else otherwise, result.results)
     except Error as error:
         if isinstance(error, TooLargeError) and error.outcome not in OUTCOMES:
             return problem_response(f"{sentence(str(error))}.", "transaction_too_large", 413)
         return error_response(error, "bad_json")
-    parts = response_parts(then, otherwise, *result)
-    return Response(
-        parts[0] if len(parts) == 1 else body_of(map(encode_part, parts)),
-        headers={"Dengine-Revision": str(result.revision)},
-        calls=as_gets(result) if "dengine-combined" in request.headers else {},
-    )
+    if is_packed and result.succeeded:
+        result = result._replace(results=None)  # nobody needs one for each of many puts
+    return response_to(request, then, otherwise, result)
 
 
-def parse(request: Request, limits: Limits) -> tuple[Operations, Operations, bytes, bool]:
-    """Validate and authorize it. Return its branches, its command and whether it may delete."""
-    deletes = False
+def parse(
+    request: Request, limits: Limits, is_packed: bool
+) -> tuple[PackedOperations, Operations, bytes]:
+    """Validate and authorize a transaction. Return its branches and its command."""
+    compare, then, otherwise = (packed.read_txn if is_packed else read_json)(request.body)
+    command = build_txn(compare, then, otherwise, is_packed)
+    authorize_txn(request.caller, compare, then, otherwise)
+    check_puts(command, limits.key_bytes, limits.value_bytes)
+    return then, otherwise, command
+
+
+def read_json(body: bytes) -> tuple[Operations, Operations, Operations]:
     try:
-        if (parts := read_puts(body := without_bom(request.body))) is None:
-            check_json_size(body)
-            parts, deletes = read_txn(body), b'"delete' in body
-        compare, then, otherwise = parts
+        check_json_size(body := without_bom(body))
+        return read_txn(body)
     except (ValueError, RecursionError) as error:
         raise RequestError(
             f"the body is not valid JSON: {error}; nothing was changed. Send an "
             f"object such as {EXAMPLE}"
         ) from None
-    command = build_txn(compare, then, otherwise)
-    authorize_txn(request.caller, compare, then, otherwise)
-    check_puts(command, limits.key_bytes, limits.value_bytes)
-    return then, otherwise, command, deletes
+
+
+def response_to(
+    request: Request, then: PackedOperations, otherwise: Operations, result: TxnResult
+) -> Response:
+    headers = {"Dengine-Revision": str(result.revision)}
+    calls = as_gets(result) if "dengine-combined" in request.headers else {}
+    if (
+        request.headers.get("accept") == MSGPACK
+        and result.succeeded
+        and result.results
+        and (values := packed.values_of(then, result.results))
+    ):
+        return Response(values, MSGPACK, headers=headers, calls=calls)
+    parts = response_parts(then, otherwise, *result)
+    body = parts[0] if len(parts) == 1 else body_of(map(encode_part, parts))
+    return Response(body, headers=headers, calls=calls)
 
 
 async def delete_range(engine: EngineBase, request: Request) -> Response:
@@ -138,13 +162,19 @@ async def delete_range(engine: EngineBase, request: Request) -> Response:
     )
 
 
-def note_deletions(operations: Operations, results: list[Any] | None) -> None:
+def note_deletions(operations: PackedOperations, results: list[Any] | None) -> None:
     """Log the ranges that a branch of a transaction has deleted, and many single keys."""
-    deletes = [each["delete"] for each in operations if "delete" in each]
-    if len(deletes) >= incidents.MANY_DELETES:
-        example = incidents.quoted_key(deletes[0]["key"])
-        incidents.note_deletion(len(deletes), f"such as {example}", is_range=False)
-    for operation, result in zip(operations, results or (), strict=False):
+    deleted = [each[0] for each in operations if type(each) is tuple and each[1] is None]
+    others: list[tuple[Any, Any]] = [
+        (each, result)
+        for each, result in zip(operations, results or repeat(None), strict=False)
+        if isinstance(each, dict)
+    ]
+    deleted += [each["delete"]["key"] for each, _ in others if "delete" in each]
+    if len(deleted) >= incidents.MANY_DELETES:
+        example = incidents.quoted_key(deleted[0])
+        incidents.note_deletion(len(deleted), f"such as {example}", is_range=False)
+    for operation, result in others if results else ():
         if (fields := operation.get("delete_range")) is not None:
             bounds = map(fields.get, ("prefix", "start", "end"))
             incidents.note_deletion(result, incidents.describe_range(*bounds))
@@ -183,9 +213,9 @@ def parse_query(query: str) -> Consistency:
 async def is_eventual_txn(request: Request) -> bool:
     """Return whether the request is a transaction that only reads, with eventual consistency."""
     if request.path == "/txn" and request.query == "consistency=eventual":
-        with suppress(Error, ValueError, RecursionError):
-            check_json_size(body := without_bom(request.body))
-            return is_read_only(await offload(len(body), lambda: build_txn(*read_txn(body))))
+        with suppress(Error):
+            body = request.body
+            return is_read_only(await offload(len(body), lambda: build_txn(*read_json(body))))
     return False
 
 

@@ -3,22 +3,18 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from itertools import islice
-from typing import TYPE_CHECKING, Any, NamedTuple, Self
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, NamedTuple, Self
 
 from dengine._api.blocking import resolve, run_blocking
 from dengine._api.interfaces import AsyncBatch, BaseBatch, Batch
 from dengine._model.arguments import Fence, as_bytes
-from dengine._model.outcomes import Outcome
+from dengine._model.outcomes import Change, Outcome
 from dengine._model.types import Bytes
 from dengine.client._commands import txn
 from dengine.client._commands.kv import Request
 from dengine.client._commands.ranges import messages
 from dengine.errors import BatchFullError, RequestError, TooLargeError
-
-if TYPE_CHECKING:
-    from dengine.client._commands.messages import Change
 
 MAX_CHANGES = 10_000
 MAX_KEY_BYTES = 4096
@@ -38,6 +34,7 @@ class Limits(NamedTuple):
     consistency: str | None = None  # the default of its reads
     puts: int | None = None  # how many POST /puts takes
     unavailable: str | None = None  # why the node cannot serve
+    packed: bool | None = True  # whether POST /txn takes MessagePack
 
 
 DEFAULTS = Limits()
@@ -53,8 +50,8 @@ LIMITS = Request(
 class Changes(BaseBatch):
     """Collects the changes of a batch, and writes them.
 
-    They are sent in base64, which is fastest for both sides. If that is too large, text is sent as
-    text.
+    They are sent in MessagePack. But the batch is full once its JSON would be, since it may reach a
+    node that requires JSON.
     """
 
     def __init__(
@@ -69,7 +66,6 @@ class Changes(BaseBatch):
         self._request = send
         self._get_limits = limits
         self._revision = 0
-        self._json = messages()
         self._changes: list[Change] = []
         self._data = 0  # the size of their keys and values
         self._measured_count = 0  # of the first changes, which are measured only near a limit
@@ -91,27 +87,31 @@ class Changes(BaseBatch):
     def __setitem__(self, key: Bytes, value: Bytes) -> None:
         k = key if type(key) is bytes else as_bytes(key)
         v = value if type(value) is bytes else as_bytes(value)
-        self._add(self._json.Put(self._json.Pair(k, v)), len(k), len(v))
+        self._add((k, v), len(k), len(v))
 
     def __delitem__(self, key: Bytes) -> None:
-        self._add(self._json.Delete(self._json.Key(k := as_bytes(key))), len(k), 0)
+        self._add((k := as_bytes(key), None), len(k), 0)
 
     def __len__(self) -> int:
         return len(self._changes)
 
-    def _add_quickly(self, changes: Iterable[tuple[bytes, bytes | None]]) -> int:
-        """Fill an empty batch only as far as base64 fits, so that nothing is encoded twice."""
-        json, added, room = self._json, self._changes, ROOM
-        for key, value in islice(changes, self._max_changes):
-            size = len(key) + len(value or b"")
-            room -= size * 4 // 3 + CHANGE_BYTES + 1
-            if room < 0 or size > MIB or not 0 < len(key) <= MAX_KEY_BYTES:
+    def _add_quickly(self, changes: Sequence[Change]) -> int:
+        """Fill an empty batch only as far as base64 would fit, so that nothing is measured."""
+        changes = changes[: self._max_changes]
+        count = 0
+        around = CHANGE_BYTES * 3 // 4 + 1  # these two count bytes before base64
+        room = left = ROOM * 3 // 4
+        for key, value in changes:
+            size = len(key) + len(value) if value else len(key)
+            if size + around > left or not key:
                 break
-            self._data += size
-            added.append(
-                json.Delete(json.Key(key)) if value is None else json.Put(json.Pair(key, value))
-            )
-        return len(added)
+            if size > MAX_KEY_BYTES and (size > MIB or len(key) > MAX_KEY_BYTES):
+                break
+            count += 1
+            left -= size + around
+        self._changes += changes[:count]
+        self._data = room - left - count * around
+        return count
 
     def _add(self, change: Change, key: int, value: int) -> None:
         count = len(self._changes)
@@ -140,12 +140,12 @@ class Changes(BaseBatch):
             raise RuntimeError(
                 "a batch accepts changes only inside its `with` block; this change was not written"
             )
+        rest = map(messages().shortest, [*self._changes[self._measured_count :], change])
         size = self._measured_size
-        rest = [*self._changes[self._measured_count :], change]
         if (
             len(self._changes) >= self._max_changes
             or self._data + key + value > MAX_DATA_BYTES
-            or not self._fits(size := size + len(self._json.shortest(rest)))
+            or not self._fits(size := size + sum(len(each) + 1 for each in rest))
         ):
             raise BatchFullError(
                 f"the batch is full with {len(self)} changes in {self._data} bytes (limits: "
@@ -173,16 +173,9 @@ class Changes(BaseBatch):
         self._open = False
         if failed or not self._changes:
             return
-        encode = self._json.shortest if self._measured_count else self._json.encode
-        request = txn.batch(encode(self._changes), self._if_revisions, self._fence)
+        request = txn.batch(self._changes, self._if_revisions, self._fence)
         if_revisions = dict(self._if_revisions or {})  # the caller may change its own
-        try:
-            outcome = await resolve(self._request(request))
-        except TooLargeError:  # the node may have a low http.max_body_bytes
-            body = txn.batch(self._json.shortest(self._changes), if_revisions, self._fence).body
-            if len(body) >= len(request.body):
-                raise
-            outcome = await resolve(self._request(request._replace(body=body)))
+        outcome = await resolve(self._request(request))
         txn.check(outcome, if_revisions)
         self._revision = outcome.revision
 

@@ -22,6 +22,7 @@ from dengine._model.arguments import (
     check_revision,
     seconds,
 )
+from dengine._model.names import MSGPACK
 from dengine._model.outcomes import conflict, fence_error
 from dengine._model.types import Bytes, Consistency, Entry
 from dengine.client._connection import Response
@@ -32,6 +33,7 @@ ESCAPES = [quote(bytes([byte]), safe="") for byte in range(256)]  # faster than 
 PLAIN = bytes(byte for byte in range(256) if len(ESCAPES[byte]) == 1) + b"/"
 SAFE_KEY_BYTES = 2048  # fit in a request line of 8 KiB, even if each is escaped
 WITH_BODY = "PUT", "POST"
+PACKED = f"Content-Type: {MSGPACK}\r\n"
 WRITTEN = b'{"revision":'  # how a node's response to a put begins
 
 
@@ -55,6 +57,9 @@ class Request(Generic[T]):
     unknown_since: float | None = None  # when it was sent in a group, if that may have applied it
     # Makes the request to send instead if a node rejects this one, as one of release 0.10 does.
     fallback: Callable[[], Request[T]] | None = None
+    # Makes the JSON of a body that is in MessagePack. It is the same write, so one Idempotency-Key
+    # and one deadline serve for both.
+    json_body: Callable[[], bytes] | None = None
 
     def __init__(
         self,
@@ -84,6 +89,12 @@ class Request(Generic[T]):
     @property
     def write(self) -> bool:
         return self.method != "GET" and not self.reads_only
+
+    def use_json(self) -> None:
+        """Make later attempts in JSON, which nodes of release 0.10 require."""
+        if self.json_body is not None:
+            self.body, self.json_body = self.json_body(), None
+            self.headers = self.headers.removesuffix(PACKED)
 
     def encode(self, host: str, headers: str = "") -> bytes:
         """Return the bytes to send to `host`, with extra `headers` that each end in CRLF."""

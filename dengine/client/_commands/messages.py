@@ -1,15 +1,20 @@
-"""The JSON of calls with many keys. It is imported on first use, as msgspec takes a while.
+"""The bodies of calls with many keys. It is imported on first use, as msgspec takes a while.
 
 msgspec converts between bytes and base64. A node sends either NAME or NAME_base64.
 """
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import Any
 
 import msgspec
 
+from dengine._model.outcomes import Change
+
 encode = msgspec.json.Encoder().encode
+pack = msgspec.msgpack.Encoder(enc_hook=attrgetter("id")).encode  # a lease stands for its ID
+unpack_reads = msgspec.msgpack.Decoder(tuple[list[bytes | None], list[int]]).decode
 
 
 class Row(msgspec.Struct, gc=False):
@@ -37,18 +42,11 @@ class Page(msgspec.Struct):
 
 class Reads(msgspec.Struct):
     results: list[Row | None]
-    revision: int = 0
 
 
-class Key(msgspec.Struct, gc=False):
+class GroupedPut(msgspec.Struct, gc=False):
     key_base64: bytes
-
-
-class Pair(Key):
     value_base64: bytes
-
-
-class GroupedPut(Pair):
     idempotency_key: str
 
 
@@ -57,29 +55,18 @@ class PutResults(msgspec.Struct):
     codes: list[str]
 
 
-class Put(msgspec.Struct, gc=False):
-    put: Pair
-
-
-class Delete(msgspec.Struct, gc=False):
-    delete: Key
-
-
-Change = Put | Delete
 decode_rows = msgspec.json.Decoder(Row).decode_lines
 decode_put_results = msgspec.json.Decoder(PutResults).decode
 decode_page = msgspec.json.Decoder(Page).decode
 decode_reads = msgspec.json.Decoder(Reads).decode
 
 
-def shortest(changes: list[Change]) -> bytes:
-    """Encode the changes of a batch with text as text, unless base64 is shorter."""
-    return b"[%b]" % b",".join(
-        b'{"put":{"key%b,"value%b}}' % (member(each.put.key_base64), member(each.put.value_base64))
-        if isinstance(each, Put)
-        else b'{"delete":{"key%b}}' % member(each.delete.key_base64)
-        for each in changes
-    )
+def shortest(change: Change) -> bytes:
+    """Encode a change as JSON, with text as text unless base64 is shorter."""
+    key, value = change
+    if value is None:
+        return b'{"delete":{"key%b}}' % member(key)
+    return b'{"put":{"key%b,"value%b}}' % (member(key), member(value))
 
 
 def member(data: bytes) -> bytes:

@@ -1,6 +1,7 @@
 """Transaction requests and their results.
 
 In JSON, bytes are sent as text if they are UTF-8, and otherwise in a field named NAME_base64.
+Batches and `transact` send MessagePack instead, and reads of many keys ask for it.
 """
 
 from __future__ import annotations
@@ -8,7 +9,8 @@ from __future__ import annotations
 import json
 import re
 from binascii import b2a_base64
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import dengine
@@ -20,8 +22,15 @@ from dengine._model.arguments import (
     check_fence,
     seconds,
 )
-from dengine._model.names import WAITERS
-from dengine._model.outcomes import Operations, Outcome, conflict, fence_error
+from dengine._model.names import MSGPACK, WAITERS
+from dengine._model.outcomes import (
+    Change,
+    Operations,
+    Outcome,
+    PackedOperations,
+    conflict,
+    fence_error,
+)
 from dengine._model.types import Bytes, Consistency, Entry
 from dengine.client._commands import kv
 from dengine.client._commands.kv import Request, idempotency_header
@@ -54,16 +63,57 @@ def request(compare: Operations, then: Operations, otherwise: Operations) -> Req
                 f"{name} must be a list of dicts, not this {type(operations).__name__}; "
                 "nothing was changed"
             )
-    try:
+    with encoding():
         # Copies, as the caller may reuse its lists before the response.
         sent = {name: to_json(part) for name, part in parts.items() if part}
         body = json.dumps(sent).encode()
         names = operation_names(sent)
+    return post(body, result, needs_results=not names <= {"put"}, reads_only=names <= READS)
+
+
+def packed(
+    compare: PackedOperations, then: PackedOperations, otherwise: Operations
+) -> Request[Outcome]:
+    """Build POST /txn in MessagePack. `otherwise` may only read, and only it has results."""
+
+    def result(response: Response) -> Outcome:
+        if written := SUCCEEDED.match(response.body):
+            return Outcome(True, int(written["revision"]), None)
+        data = json.loads(response.body)
+        return outcome(data, int(data["revision"]), (), otherwise)
+
+    def json_body() -> bytes:
+        shortest = messages().shortest
+        comparisons = [
+            {"key": each[0], "revision": each[1]} if isinstance(each, tuple) else each
+            for each in compare
+        ]
+        with encoding():
+            rest = json.dumps(to_json({"compare": comparisons, "otherwise": otherwise})).encode()
+            operations = b",".join(
+                shortest(each) if isinstance(each, tuple) else json.dumps(to_json(each)).encode()
+                for each in then
+            )
+        return b'{"then":[%b],%b' % (operations, rest[1:])
+
+    made = post(b"", result, needs_results=False, reads_only=not then)
+    made.headers += kv.PACKED
+    made.json_body = json_body
+    try:
+        made.body = messages().pack({"compare": compare, "then": then, "otherwise": otherwise})
+    except (AttributeError, TypeError, ValueError, OverflowError):  # JSON gets the usual error
+        made.use_json()
+    return made
+
+
+@contextmanager
+def encoding() -> Iterator[None]:
+    try:
+        yield
     except (TypeError, ValueError, RecursionError) as error:
         raise RequestError(
             f"the transaction cannot be encoded as JSON ({error}); use only numbers, str and bytes"
         ) from None
-    return post(body, result, needs_results=not names <= {"put"}, reads_only=names <= READS)
 
 
 def post(
@@ -88,26 +138,31 @@ def operation_names(txn: object) -> set[str]:
 
 
 def get_many(keys: list[bytes], consistency: Consistency) -> Request[list[bytes | None]]:
-    def values(response: Response) -> list[bytes | None]:
-        rows = messages().decode_reads(response.body).results
-        if len(rows) != len(keys):
-            raise ValueError("the response has another number of results")
-        return [row and (row.value_base64 or row.value.encode()) for row in rows]
-
-    return read_keys(keys, values, consistency)
+    return read_keys(keys, lambda response: reads_in(response, len(keys))[0], consistency)
 
 
 def entries(keys: list[bytes]) -> Request[tuple[list[Read | None], int]]:
     """The same for a transaction. The result also has the revision at which they were read."""
 
     def result(response: Response) -> tuple[list[Read | None], int]:
-        found = messages().decode_reads(response.body)
-        return [
-            row and (key, row.value_base64 or row.value.encode(), int(row.revision))
-            for key, row in zip(keys, found.results, strict=True)
-        ], found.revision
+        found = zip(keys, *reads_in(response, len(keys)), strict=True)
+        reads = [None if value is None else (key, value, at) for key, value, at in found]
+        return reads, int(response.header(b"Dengine-Revision"))
 
     return read_keys(keys, result, "linearizable")
+
+
+def reads_in(response: Response, count: int) -> tuple[list[bytes | None], list[int]]:
+    """Return the value and the mod_revision of each key. A long response is in JSON."""
+    if response.header(b"Content-Type") == MSGPACK:
+        values, revisions = messages().unpack_reads(response.body)
+    else:
+        rows = messages().decode_reads(response.body).results
+        values = [row and (row.value_base64 or row.value.encode()) for row in rows]
+        revisions = [int(row.revision) if row else 0 for row in rows]
+    if len(values) != count:
+        raise ValueError("the response has another number of results")
+    return values, revisions
 
 
 def read_keys(
@@ -115,6 +170,7 @@ def read_keys(
 ) -> Request[T]:
     reads = [{"get": {"key": k.decode()} if k.isascii() else field("key", k)} for k in keys]
     read = post(messages().encode({"then": reads}), result, needs_results=False, reads_only=True)
+    read.headers = f"Accept: {MSGPACK}\r\n"
     if consistency != "linearizable":
         read.path += "?consistency=" + consistency
         read.is_eventual = consistency == "eventual"
@@ -142,6 +198,7 @@ class HttpWrites:
     delete = staticmethod(kv.delete)
     add = staticmethod(add)
     txn = staticmethod(request)
+    packed_txn = staticmethod(packed)
 
 
 def clear(
@@ -218,10 +275,10 @@ def operation_result(name: str, fields: Any, data: Any, revision: int) -> object
 
 # ----------------------------------------------------------------------------------------- batches
 def batch(
-    operations: bytes, if_revisions: Mapping[Bytes, int] | None, fence: Fence | None
+    changes: list[Change], if_revisions: Mapping[Bytes, int] | None, fence: Fence | None
 ) -> Request[Outcome]:
     """Build the transaction of a batch. Its `otherwise` reads the revisions for a ConflictError."""
-    compare: list[Mapping[str, object]] = []
+    compare: list[Mapping[str, object] | tuple[bytes, int]] = []
     otherwise: list[Mapping[str, object]] = []
     if if_revisions is not None and not isinstance(if_revisions, Mapping):
         raise RequestError(
@@ -231,25 +288,19 @@ def batch(
         name, token = check_fence(fence)
         compare.append({"prefix": name + WAITERS, "oldest": token})
     for key, revision in (if_revisions or {}).items():
-        compare.append({"key": key, "revision": revision})
-        otherwise.append({"entry": {"key": key}})
-    conditions = request(compare, (), otherwise)
-    rest = b"," + conditions.body[1:] if compare else b"}"
+        compare.append((as_bytes(key), revision))
+        otherwise.append({"entry": {"key": as_bytes(key)}})
+    write = packed(compare, changes, otherwise)
+    if fence is None:
+        return write
 
     def result(response: Response) -> Outcome:
-        if written := SUCCEEDED.match(response.body):  # its results say nothing more
-            return Outcome(True, int(written["revision"]), None)
-        found = conditions.result(response)
-        if (
-            not found.succeeded
-            and fence is not None
-            and dengine._api.locks.number_in(response) == 0
-        ):
+        found = write.result(response)
+        if not found.succeeded and dengine._api.locks.number_in(response) == 0:
             raise fence_error(name, token)
         return found
 
-    body = b'{"then":%b%b' % (operations, rest)
-    return post(body, result, needs_results=False)
+    return write._replace(result=result)
 
 
 def check(outcome: Outcome, if_revisions: Mapping[Bytes, int] | None) -> None:

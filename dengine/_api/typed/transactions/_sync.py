@@ -48,7 +48,7 @@ class TypedTransaction(TypedTransactionBase[T]):
     def get_many(self, keys: Iterable[str]) -> list[T | None]:
         """Return the values of up to 10,000 keys in one request, with None for a missing key."""
         names = self._view._keys(keys)
-        return [*map(self._view._decode, names, self._transaction.get_many(names))]
+        return self._view._decode_many(names, self._transaction.get_many(names))
 
     def items(
         self,
@@ -159,10 +159,13 @@ class TypedTransaction(TypedTransactionBase[T]):
 
         If the transaction has read the key, stored fields that the class does not know are kept.
         """
-        key = self._view._key(key)
-        codec = self._view._codec
-        stored = self._transaction._record.seen(key.encode()) if codec.merger else None
-        self._transaction.put(key, codec.encode(key, value, stored), ttl=ttl, lease=lease)
+        view, transaction = self._view, self._transaction
+        key = view._prefix + key if type(key) is str else view._key(key)
+        stored = transaction._record.seen(key.encode()) if view._codec.merger else None
+        if ttl is None and lease is None:  # a call without keywords is quicker
+            transaction.put(key, view._codec.encode(key, value, stored))
+        else:
+            transaction.put(key, view._codec.encode(key, value, stored), ttl=ttl, lease=lease)
 
     def update(
         self, other: SupportsKeysAndGetItem[str, T] | Iterable[tuple[str, T]] = (), /, **more: T
@@ -183,7 +186,7 @@ class TypedTransaction(TypedTransactionBase[T]):
 
     def delete(self, key: str) -> None:
         """Delete a key, if it exists, when the transaction commits. This does not read the key."""
-        del self[key]
+        del self._transaction[self._view._key(key)]
 
     def delete_range(
         self, prefix: str | None = None, start: str | None = None, end: str | None = None

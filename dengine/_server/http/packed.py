@@ -1,0 +1,53 @@
+"""The MessagePack forms of POST /txn, which spare both sides base64 and a dict for each key.
+
+The types bound every length. So a decoder never allocates what a header merely claims.
+"""
+
+from typing import Annotated, Any
+
+import msgspec
+
+from dengine._model.arguments import MAX_KEYS
+from dengine._model.outcomes import Operations, PackedOperations
+from dengine.errors import RequestError
+
+MAX_VALUES_BYTES = 4 << 20  # of a response; a longer one is streamed, which only JSON can be
+ONE, FEW, MANY = (msgspec.Meta(max_length=count) for count in (1, 8, MAX_KEYS))
+Relation = Annotated[dict[str, int], ONE]
+Fields = Annotated[dict[str, bytes | int | float | Relation | None], FEW]
+Operation = Annotated[dict[str, Fields], ONE]
+# The length is a constraint, as msgspec 0.23 crashes on a fixed tuple beside a bounded dict.
+Pair = Annotated[tuple[bytes | int | None, ...], msgspec.Meta(min_length=2, max_length=2)]
+
+
+class Transaction(msgspec.Struct, forbid_unknown_fields=True):
+    """Like the JSON, but with binary keys and values, with pairs, and without nesting."""
+
+    compare: Annotated[list[Pair | Fields], MANY] = []
+    then: Annotated[list[Pair | Operation], MANY] = []
+    otherwise: Annotated[list[Operation], MANY] = []
+
+
+decode = msgspec.msgpack.Decoder(Transaction).decode
+encode = msgspec.msgpack.Encoder().encode
+
+
+def read_txn(body: bytes) -> tuple[PackedOperations, PackedOperations, Operations]:
+    """Return the three lists. They are valid only once `build_txn` has accepted them."""
+    try:
+        txn: Any = decode(body)  # `build_txn` checks the types in a pair
+    except ValueError as error:
+        raise RequestError(
+            f"the body is not a transaction in MessagePack: {error!s:.200}; nothing was changed"
+        ) from None
+    return txn.compare, txn.then, txn.otherwise
+
+
+def values_of(operations: PackedOperations, rows: list[Any]) -> bytes | None:
+    """Encode the values and the revisions that gets have read, or return None to ask for JSON."""
+    if not all("get" in each for each in operations):
+        return None
+    values = [row and row[1] for row in rows]
+    if sum(map(len, filter(None, values))) > MAX_VALUES_BYTES:
+        return None
+    return encode((values, [row[2] if row else 0 for row in rows]))
