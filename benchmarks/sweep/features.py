@@ -2,7 +2,7 @@
 
 import json
 from base64 import b64encode
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable
 from typing import Any, NamedTuple
 
 import dengine
@@ -49,15 +49,37 @@ def set_and_get(c: Caller) -> Steps:
     yield c.cache.get(c.key)
 
 
-def items(c: Caller) -> list[Any]:
-    found = c.db.items("w/")
+def listed(found: Any) -> list[Any]:
     return [found if isinstance(found, dengine.AsyncRangeIterator) else list(found)]
+
+
+def rows(c: Caller) -> dict[str, dict[str, str]]:
+    return {c.key + key: {"text": c.value} for key in KEYS}
+
+
+def typed_batch(c: Caller) -> Steps:
+    def body(batch: Any) -> Iterable[Any]:
+        for key, value in rows(c).items():
+            batch[key] = value
+        return ()
+
+    return steps_in(c.typed.batch(), body)
+
+
+def in_transaction(db: Any, read: Callable[[Any], Any], write: Callable[[Any], Any]) -> list[Any]:
+    async def awaiting(txn: Any) -> None:
+        await read(txn)
+        write(txn)
+
+    is_async = isinstance(db, dengine.AsyncDatabase | dengine.AsyncTyped)
+    return [db.transact(awaiting if is_async else lambda txn: (read(txn), write(txn)))]
 
 
 CALLS: dict[str, Callable[[Caller], Any]] = {
     "get": lambda c: [c.db.get(KEYS[0])],
     "get_many": lambda c: [c.db.get_many(KEYS)],
-    "items": items,
+    "items": lambda c: listed(c.db.items("w/")),
+    "keys without locks": lambda c: listed(c.db.keys("w/", skip_locks=True)),
     "scan": lambda c: [c.db.scan("w/", limit=1)],
     "count": lambda c: [c.db.count("w/")],
     "put": lambda c: [c.db.put(c.key, c.value)],
@@ -69,6 +91,18 @@ CALLS: dict[str, Callable[[Caller], Any]] = {
         c.db.txn(then=[{"put": {"key": c.key, "value": c.value}}, {"get": {"key": KEYS[0]}}])
     ],
     "transact": lambda c: [c.db.transact(lambda txn: txn.get(KEYS[0]))],
+    "transact get_many and add": lambda c: in_transaction(
+        c.db, lambda txn: txn.get_many(KEYS), lambda txn: txn.add("total")
+    ),
+    "transact keys and delete_range": lambda c: in_transaction(
+        c.db, lambda txn: txn.keys("w/"), lambda txn: txn.delete_range(c.key + "none/")
+    ),
+    "typed transact update": lambda c: in_transaction(
+        c.typed, lambda txn: txn.get_many(rows(c)), lambda txn: txn.update(rows(c))
+    ),
+    "typed batch": typed_batch,
+    "typed update from a generator": lambda c: [c.typed.update(iter(rows(c).items()))],
+    "typed scan": lambda c: [c.typed.scan(c.key, limit=1)],
     "typed put": lambda c: [c.typed.put(c.key, {"text": c.value})],
     "typed modify": lambda c: [c.typed.modify(c.key, lambda _: {"text": c.value}, default={})],
     "cache set and get": set_and_get,
