@@ -54,7 +54,8 @@ def listed(found: Any) -> list[Any]:
 
 
 def rows(c: Caller) -> dict[str, dict[str, str]]:
-    return {c.key + key: {"text": c.value} for key in KEYS}
+    """Return records of which only one has the cell's value, so that all fit one request."""
+    return {c.key + key: {"text": c.value if key == KEYS[0] else ""} for key in KEYS}
 
 
 def typed_batch(c: Caller) -> Steps:

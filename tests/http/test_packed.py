@@ -92,14 +92,18 @@ def test_invalid_body_changes_nothing(node, body, status):
     assert msgspec.msgpack.decode(read(node, "bad").body) == [[None], [0]]
 
 
+@pytest.mark.parametrize("more", [0, 1])
+def test_long_response_is_the_same_if_it_is_streamed(node, more):
+    at = post(node, {"then": [(b"large", value := bytes(1 << 20))]}).json["revision"]
+    count = (packed.WHOLE_BYTES >> 20) + more
+    found = msgspec.msgpack.decode(read(node, *["large"] * count, "none").body)
+    assert found == [[*[value] * count, None], [*[at] * count, 0]]
+
+
 def test_other_responses_stay_json(node):
-    assert post(node, {"then": [(b"large", bytes(1 << 20))]}).status == 200
-    count = packed.MAX_VALUES_BYTES >> 20
-    assert len(msgspec.msgpack.decode(read(node, *["large"] * count).body)[0]) == count
-    assert len(read(node, *["large"] * (count + 1)).json["results"]) == count + 1
-    body = json.dumps({"then": [{"get": {"key": "none"}}, {"count": {"prefix": "large"}}]}).encode()
+    body = json.dumps({"then": [{"get": {"key": "none"}}, {"count": {"prefix": "none"}}]}).encode()
     mixed = request(node.http, "POST", "/txn", body, {"Accept": MSGPACK})
-    assert mixed.json["results"] == [None, {"count": 1}]
+    assert mixed.json["results"] == [None, {"count": 0}]
 
 
 def test_many_deletions_are_logged(node):

@@ -3,15 +3,18 @@
 The types bound every length. So a decoder never allocates what a header merely claims.
 """
 
+from collections.abc import AsyncGenerator
+from itertools import chain
 from typing import Annotated, Any
 
 import msgspec
 
 from dengine._model.arguments import MAX_KEYS
 from dengine._model.outcomes import Operations, PackedOperations
+from dengine._server.http.handler import body_of
 from dengine.errors import RequestError
 
-MAX_VALUES_BYTES = 4 << 20  # of a response; a longer one is streamed, which only JSON can be
+WHOLE_BYTES = 4 << 20  # of the values in a response; with more, it is streamed
 ONE, FEW, MANY = (msgspec.Meta(max_length=count) for count in (1, 8, MAX_KEYS))
 Relation = Annotated[dict[str, int], ONE]
 Fields = Annotated[dict[str, bytes | int | float | Relation | None], FEW]
@@ -43,11 +46,11 @@ def read_txn(body: bytes) -> tuple[PackedOperations, PackedOperations, Operation
     return txn.compare, txn.then, txn.otherwise
 
 
-def values_of(operations: PackedOperations, rows: list[Any]) -> bytes | None:
-    """Encode the values and the revisions that gets have read, or return None to ask for JSON."""
-    if not all("get" in each for each in operations):
-        return None
+def values_of(rows: list[Any]) -> bytes | AsyncGenerator[bytes, None]:
+    """Encode the values and the revisions that gets have read, as two arrays."""
     values = [row and row[1] for row in rows]
-    if sum(map(len, filter(None, values))) > MAX_VALUES_BYTES:
-        return None
-    return encode((values, [row[2] if row else 0 for row in rows]))
+    revisions = [row[2] if row else 0 for row in rows]
+    if sum(map(len, filter(None, values))) <= WHOLE_BYTES:
+        return encode((values, revisions))
+    headers = b"\x92\xdd" + len(values).to_bytes(4)  # of the outer array, and of the first one
+    return body_of(chain([headers], map(encode, values), [encode(revisions)]))

@@ -121,9 +121,9 @@ def response_to(
         request.headers.get("accept") == MSGPACK
         and result.succeeded
         and result.results
-        and (values := packed.values_of(then, result.results))
+        and all("get" in each for each in then)
     ):
-        return Response(values, MSGPACK, headers=headers, calls=calls)
+        return Response(packed.values_of(result.results), MSGPACK, headers=headers, calls=calls)
     parts = response_parts(then, otherwise, *result)
     body = parts[0] if len(parts) == 1 else body_of(map(encode_part, parts))
     return Response(body, headers=headers, calls=calls)

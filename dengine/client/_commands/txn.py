@@ -153,7 +153,7 @@ def entries(keys: list[bytes]) -> Request[tuple[list[Read | None], int]]:
 
 
 def reads_in(response: Response, count: int) -> tuple[list[bytes | None], list[int]]:
-    """Return the value and the mod_revision of each key. A long response is in JSON."""
+    """Return the value and the mod_revision of each key. A node of release 0.10 sends JSON."""
     if response.header(b"Content-Type") == MSGPACK:
         values, revisions = messages().unpack_reads(response.body)
     else:
