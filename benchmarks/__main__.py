@@ -50,6 +50,7 @@ PROGRAMS = {
     "tasks": ("--rounds 1 --seconds 0.02 --keys 20", "--rounds 5 --seconds 0.15"),
     "writes": ("--rounds 1 --seconds 0.02 --keys 200", "--rounds 5 --seconds 0.15"),
     "remote": ("--rounds 1 --seconds 0.02 --keys 2000", "--rounds 7 --seconds 0.07 --keys 100000"),
+    "catalogue": ("--rounds 1 --records 100", "--rounds 3 --records 10000"),
     "memory": ("--rounds 1 --keys 1000", "--rounds 1"),
     "readers": ("--rounds 1 --seconds 0.02 --store-mb 1", "--rounds 3"),
     "opening": ("--rounds 1 --keys 2000", "--rounds 3"),

@@ -181,6 +181,17 @@ for apart in ("1 ms", "20 ms"):
     DISTANCE.add(f"{apart}: get, 1,000 tasks", unit="/s")
     DISTANCE.add(f"{apart}: put, 1,000 tasks", unit="/s")
 
+# These tables name their own machine too.
+CATALOGUE_ON_DIRECTORY = Section("Catalogue on a directory", "catalogue, ", "s", (SQLITE,))
+CATALOGUE_ON_NODES = Section(
+    "Catalogue on three nodes", "catalogue, cluster: ", "s", (*ETCD, REDIS_PY)
+)
+for step in ("load", "find", "edit one record", "delete"):
+    CATALOGUE_ON_NODES.add(step)
+for kind in ("open", "connect"):
+    for step in CATALOGUE_ON_NODES.figures:
+        CATALOGUE_ON_DIRECTORY.add(f"{kind}: {step}")
+
 SECTIONS = [
     NGINX,
     DIRECT,

@@ -1,10 +1,13 @@
 """Renders a run as the terminal summary and as Markdown."""
 
+from collections.abc import Sequence
 from statistics import median
 from textwrap import fill, wrap
 
 from benchmarks.report.figures import LIMIT, Row, Run, amount, number
 from benchmarks.report.sections import (
+    CATALOGUE_ON_DIRECTORY,
+    CATALOGUE_ON_NODES,
     DISTANCE,
     MANY_CLIENTS,
     NGINX,
@@ -97,8 +100,22 @@ def distance_table(run: Run) -> str:
     return as_markdown(table) + measured_on(run)
 
 
-def measured_on(run: Run) -> str:
-    return f"\nMeasured on {run.machine}, with etcd {run.versions['etcd']}.\n"
+def measured_on(run: Run, peers: Sequence[str] = ("etcd",)) -> str:
+    versions = " and ".join(f"{peer} {run.versions[peer]}" for peer in peers)
+    return f"\nMeasured on {run.machine}, with {versions}.\n"
+
+
+def separate_tables(run: Run) -> dict[str, str]:
+    """Return the tables that name their own machine, as far as the run has all their rows."""
+    return {
+        section.title: section_table(run, section) + measured_on(run, peers)
+        for section, peers in (
+            (MANY_CLIENTS, ["etcd"]),
+            (CATALOGUE_ON_DIRECTORY, ["SQLite"]),
+            (CATALOGUE_ON_NODES, ["etcd", "Redis"]),
+        )
+        if all(len(run.rows(each)) == len(each.peers) for each in section.figures.values())
+    }
 
 
 def markdown(run: Run) -> dict[str, str]:
@@ -107,9 +124,7 @@ def markdown(run: Run) -> dict[str, str]:
     parts = {section.title: section_table(run, section) for section in SECTIONS}
     if run.best_rows(DISTANCE.figures.values()):
         parts[DISTANCE.title] = distance_table(run)
-    if len(run.best_rows(MANY_CLIENTS.figures.values())) == len(MANY_CLIENTS.figures):
-        parts[MANY_CLIENTS.title] = section_table(run, MANY_CLIENTS) + measured_on(run)
-    return parts | {"setup": f"{source}\n"}
+    return parts | separate_tables(run) | {"setup": f"{source}\n"}
 
 
 def headlines(run: Run) -> str:

@@ -23,13 +23,19 @@ from benchmarks.harness.sample import Sample
 from benchmarks.harness.servers import Dengine
 from benchmarks.report import tables
 from benchmarks.report.figures import Figure, Row, Run, Unit
-from benchmarks.report.sections import FIGURES, MANY_CLIENTS
+from benchmarks.report.sections import (
+    CATALOGUE_ON_DIRECTORY,
+    CATALOGUE_ON_NODES,
+    FIGURES,
+    MANY_CLIENTS,
+)
 from benchmarks.rivals import nginx
 from benchmarks.rivals.names import APSW, GLIDE, LMDB, SQLITE
 from tests.support.cluster import ROOT
 from tests.support.requirements import needs_program
 
 pytestmark = pytest.mark.long
+SEPARATE = MANY_CLIENTS, CATALOGUE_ON_DIRECTORY, CATALOGUE_ON_NODES
 
 
 def complete_run() -> Run:
@@ -166,6 +172,7 @@ def test_a_ratio_whose_interval_includes_1_is_a_tie() -> None:
     [
         ("proxied", "Nginx,"),
         ("remote", "Client:"),
+        ("catalogue", "catalogue,"),
         ("local", ("connect:", "open:")),
         ("readers", "readers:"),
         ("scans", "scans:"),
@@ -179,7 +186,7 @@ def test_the_programs_of_make_bench_measure_their_figures(tmp_path: Path, name, 
         [sys.executable, "-m", f"benchmarks.{name}", *arguments], cwd=ROOT, check=True, timeout=120
     )
     results = json.loads((tmp_path / "json").read_text())["measurements"]
-    figures = [*FIGURES, *MANY_CLIENTS.figures.values()]
+    figures = [*FIGURES, *(figure for each in SEPARATE for figure in each.figures.values())]
     assert (
         set(results)
         >= {f.measurement for f in figures if f.measurement.startswith(prefix)}
