@@ -29,7 +29,10 @@ import msgspec
 from dengine._core.http.access import UNRESTRICTED, Caller
 from dengine._core.http.request import query_parameters
 from dengine._core.http.response import REASONS, Problem
+from dengine._model.arguments import CONSISTENCIES
+from dengine._model.json_fields import json_field
 from dengine._model.outcomes import OUTCOMES, sentence
+from dengine._model.types import MAX_PAGE_ITEMS, Consistency
 from dengine._server.gate.incidents import Origin, quoted_target
 from dengine.errors import Error, PartialWriteError, RequestError, TooLargeError
 
@@ -37,6 +40,9 @@ KEY = re.compile(r"[!-~]{1,255}")
 PUTS_PATH = "/puts"  # its Idempotency-Keys are in the body, and it never waits for a leader
 MAX_JSON_VALUES = 250_000  # per body: 25 for each operation of the largest transaction
 INLINE_BYTES = 64 << 10  # JSON up to this size is processed on the event loop, in a few ms
+LARGE_BYTES = 1 << 20  # of a value
+LINES = "application/x-ndjson"
+POLICIES: dict[bytes, Consistency] = {name.encode(): name for name in CONSISTENCIES}
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
@@ -208,3 +214,46 @@ def with_problems(handler: Callable[[Request], Awaitable[Response]], code: str) 
             return error_response(error, code)
 
     return run
+
+
+def text_of(name: str, value: bytes | None) -> dict[str, object]:
+    """Return a JSON field. Bytes that are not UTF-8 are base64-encoded under NAME_base64."""
+    if value is not None and len(value) > LARGE_BYTES and b"\0" in value:
+        return {f"{name}_base64": value}  # binary data; escaping could take six times the space
+    return json_field(name, value)
+
+
+# ------------------------------------------------------------------------------- query parameters
+def flag(name: str, fields: dict[str, bytes]) -> bool:
+    value = fields.get(name, b"0")
+    if value not in (b"0", b"1"):
+        raise RequestError(f"the parameter {name}={abbreviated(value)} must be 1 or 0")
+    return value == b"1"
+
+
+def number(name: str, fields: dict[str, bytes], maximum: int) -> int | None:
+    value = fields.get(name)
+    if value is None:
+        return None
+    if not value.isdigit() or len(value) > 19 or int(value) > maximum:
+        longer = f"; read a longer range in pages, or as a stream with Accept: {LINES}"
+        raise RequestError(
+            f"the parameter {name}={abbreviated(value)} must be a number from 0 to "
+            f"{maximum}{longer if maximum == MAX_PAGE_ITEMS else ''}"
+        )
+    return int(value)
+
+
+def consistency(fields: dict[str, bytes]) -> Consistency | None:
+    value = fields.get("consistency", b"")
+    if value and value not in POLICIES:
+        raise RequestError(
+            f"the parameter consistency={abbreviated(value)} must be "
+            "linearizable, lease or eventual"
+        )
+    return POLICIES.get(value)
+
+
+def abbreviated(value: bytes) -> str:
+    text = value.decode(errors="replace")
+    return text if len(text) < 40 else f"{text[:40]}…"

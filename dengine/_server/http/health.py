@@ -28,12 +28,12 @@ from dengine._server.http.handler import (
     Request,
     Response,
     as_json,
+    flag,
     problem_response,
 )
 from dengine._server.http.metrics import CONTENT_TYPE, Metrics
 from dengine._server.http.page import Page, with_sign_in
 from dengine._server.http.past import PastRoutes
-from dengine._server.http.ranges import flag
 from dengine._server.http.routes import Respond, Routes, Table
 from dengine._server.http.tokens import Tokens
 from dengine._server.past import POLL_S, catch_up

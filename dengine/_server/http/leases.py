@@ -22,8 +22,16 @@ from dengine._security.permissions import (
     revoke_lease,
 )
 from dengine._server import gate
-from dengine._server.http.handler import Request, Response, idempotency_key, problem_response
-from dengine._server.http.ranges import abbreviated, consistency, number, text_of
+from dengine._server.http.handler import (
+    Request,
+    Response,
+    abbreviated,
+    consistency,
+    idempotency_key,
+    number,
+    problem_response,
+    text_of,
+)
 from dengine.errors import RequestError
 
 PAGE = 1000  # leases per response if no limit is given

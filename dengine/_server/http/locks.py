@@ -26,9 +26,14 @@ from dengine._model.arguments import check_ttl
 from dengine._model.names import WAITERS
 from dengine._security.permissions import authorize, restricted
 from dengine._server import gate
-from dengine._server.http.handler import Request, Response, idempotency_key, problem_response
+from dengine._server.http.handler import (
+    Request,
+    Response,
+    idempotency_key,
+    number,
+    problem_response,
+)
 from dengine._server.http.leases import fields, lease_id, missing, revision
-from dengine._server.http.ranges import number
 from dengine.errors import LeaseLostError, RequestError
 
 if TYPE_CHECKING:

@@ -21,12 +21,12 @@ from dengine._server.gate.memory import require_room
 from dengine._server.http.handler import (
     Request,
     Response,
+    consistency,
     error_response,
     idempotency_key,
     problem_response,
 )
 from dengine._server.http.leases import revision
-from dengine._server.http.ranges import consistency
 from dengine._system.reasons import reason
 from dengine._values import offsets
 from dengine._values.records import encode_model

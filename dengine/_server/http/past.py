@@ -7,8 +7,7 @@ from typing import TYPE_CHECKING
 
 from dengine._node.past import files
 from dengine._server import past
-from dengine._server.http.handler import Request, Response, as_json, problem_response
-from dengine._server.http.ranges import number
+from dengine._server.http.handler import Request, Response, as_json, number, problem_response
 from dengine.errors import CompactedError, Error, RequestError
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -21,28 +21,32 @@ from dengine._core.http.response import Problem
 from dengine._core.store.kv import Pin
 from dengine._core.store.scan import Part, Scan
 from dengine._embedded.ranges import Range
-from dengine._model.arguments import CONSISTENCIES
-from dengine._model.json_fields import json_field
 from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, PAGE_ITEMS
 from dengine._security.permissions import authorize
 from dengine._server import gate
 from dengine._server.gate import incidents
 from dengine._server.gate.memory import require_room, response_memory
-from dengine._server.http.handler import Request, Response, error_response
+from dengine._server.http.handler import (
+    LINES,
+    Request,
+    Response,
+    consistency,
+    error_response,
+    flag,
+    number,
+    text_of,
+)
 from dengine.errors import Error, OverloadedError, RequestError, UnavailableError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Consistency
 
-LARGE = 1 << 20  # bytes
-LINES = "application/x-ndjson"
 PIECE = 64 << 10  # bytes of lines generated at once
 PIN_S = 60.0  # between checks whether a stream holds memory that writes need
 THREADED_COUNT = 1_000_000  # keys; in a larger store, counting runs in a thread
 FLAGS = ("reverse", "keys", "count", "skip_locks", "export")
 PARAMETERS = ("prefix", "start", "end", "limit", *FLAGS, "consistency")
 KEYS, PAIRS = Part.KEYS, Part.PAIRS  # looking up a member of an enum is slow
-POLICIES = {name.encode(): cast("Consistency", name) for name in CONSISTENCIES}
 
 
 class RangeQuery(msgspec.Struct, frozen=True):
@@ -165,13 +169,6 @@ async def count_response(query: RangeQuery, pin: Pin) -> bytes:
     return msgspec.json.encode({"count": number, "revision": pin.revision})
 
 
-def text_of(name: str, value: bytes | None) -> dict[str, object]:
-    """Return a JSON field. Bytes that are not UTF-8 are base64-encoded under NAME_base64."""
-    if value is not None and len(value) > LARGE and b"\0" in value:
-        return {f"{name}_base64": value}  # binary data; escaping could take six times the space
-    return json_field(name, value)
-
-
 def problem_of(error: Error) -> Response | Problem:
     """Return the problem for a failed read."""
     if isinstance(error, RequestError):
@@ -225,38 +222,3 @@ def check(prefix: bytes, start: bytes, end: bytes) -> None:
             f"end is below {'start' if start > prefix else 'prefix'}; end is the "
             "exclusive upper bound, even with reverse=1"
         )
-
-
-def flag(name: str, fields: dict[str, bytes]) -> bool:
-    value = fields.get(name, b"0")
-    if value not in (b"0", b"1"):
-        raise RequestError(f"the parameter {name}={abbreviated(value)} must be 1 or 0")
-    return value == b"1"
-
-
-def number(name: str, fields: dict[str, bytes], maximum: int) -> int | None:
-    value = fields.get(name)
-    if value is None:
-        return None
-    if not value.isdigit() or len(value) > 19 or int(value) > maximum:
-        longer = f"; read a longer range in pages, or as a stream with Accept: {LINES}"
-        raise RequestError(
-            f"the parameter {name}={abbreviated(value)} must be a number from 0 to "
-            f"{maximum}{longer if maximum == MAX_PAGE_ITEMS else ''}"
-        )
-    return int(value)
-
-
-def consistency(fields: dict[str, bytes]) -> Consistency | None:
-    value = fields.get("consistency", b"")
-    if value and value not in POLICIES:
-        raise RequestError(
-            f"the parameter consistency={abbreviated(value)} must be "
-            "linearizable, lease or eventual"
-        )
-    return POLICIES.get(value)
-
-
-def abbreviated(value: bytes) -> str:
-    text = value.decode(errors="replace")
-    return text if len(text) < 40 else f"{text[:40]}…"

@@ -40,10 +40,11 @@ from dengine._server.http.handler import (
     check_json_size,
     error_response,
     idempotency_key,
+    number,
     offload,
     problem_response,
+    text_of,
 )
-from dengine._server.http.ranges import number, text_of
 from dengine._system.clock import monotonic
 from dengine.errors import Error, RequestError, TooLargeError
 

@@ -26,8 +26,15 @@ from dengine._model.types import Event
 from dengine._security.permissions import authorize
 from dengine._server import gate
 from dengine._server.gate.memory import Hold, response_memory
-from dengine._server.http.handler import Request, Response, problem_response
-from dengine._server.http.ranges import abbreviated, check, flag, number, problem_of
+from dengine._server.http.handler import (
+    Request,
+    Response,
+    abbreviated,
+    flag,
+    number,
+    problem_response,
+)
+from dengine._server.http.ranges import check, problem_of
 from dengine.errors import ClosedError, CompactedError, Error, RequestError, UnavailableError
 
 EVENTS = "text/event-stream"
