@@ -23,7 +23,6 @@ from dengine._core.store.txn import (
 )
 from dengine._core.store.txn_builder import check_put, check_puts
 from dengine._model.outcomes import failure
-from dengine._security.permissions import restricted
 from dengine._server import gate
 from dengine._server.etcd.errors import (
     INVALID,
@@ -74,6 +73,7 @@ from dengine._server.etcd.ranges import (
 )
 from dengine._server.gate import incidents
 from dengine._server.http.handler import offload
+from dengine._server.lease_permissions import restricted
 from dengine.errors import CompactedError, LeaseLostError, RequestError
 
 if TYPE_CHECKING:

@@ -6,12 +6,7 @@ from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING
 
 from dengine._core.calls import leases
-from dengine._security.permissions import (
-    WRITE,
-    forbidden_lease,
-    renew_leases,
-    revoke_lease,
-)
+from dengine._security.permissions import WRITE
 from dengine._server import gate
 from dengine._server.etcd.errors import (
     INVALID,
@@ -22,6 +17,7 @@ from dengine._server.etcd.errors import (
     over_limit,
 )
 from dengine._server.http.leases import read_lease
+from dengine._server.lease_permissions import forbidden_lease, renew_leases, revoke_lease
 from dengine.errors import ConflictError
 
 if TYPE_CHECKING:

@@ -16,7 +16,6 @@ from dengine._core.calls import leases, writes
 from dengine._core.calls.watch import TaskWatcher
 from dengine._core.store.scan import Part
 from dengine._core.store.txn_builder import check_put
-from dengine._security.permissions import restricted
 from dengine._server.etcd.errors import no_key, no_lease
 from dengine._server.etcd.leases import attach_error
 from dengine._server.etcd.native import (
@@ -24,6 +23,7 @@ from dengine._server.etcd.native import (
     ROW_KEY,
     WITH_ROWS,
 )
+from dengine._server.lease_permissions import restricted
 from dengine.errors import CompactedError, LeaseLostError, UnavailableError
 
 if TYPE_CHECKING:

@@ -30,9 +30,9 @@ from dengine._core.calls.writes import TxnResult, Write, txn_result
 from dengine._core.http.access import UNRESTRICTED, Caller
 from dengine._core.store import txn
 from dengine._core.store.scan import Part, Scan
-from dengine._security.permissions import restricted
 from dengine._server.gate import incidents
 from dengine._server.gate.memory import Hold
+from dengine._server.lease_permissions import restricted
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase

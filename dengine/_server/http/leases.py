@@ -15,12 +15,7 @@ from dengine._core.http.access import Caller, Permission
 from dengine._core.http.body import without_bom
 from dengine._model.arguments import check_ttl
 from dengine._model.types import Consistency
-from dengine._security.permissions import (
-    authorize,
-    forbidden_lease,
-    renew_leases,
-    revoke_lease,
-)
+from dengine._security.permissions import authorize
 from dengine._server import gate
 from dengine._server.http.handler import (
     Request,
@@ -32,6 +27,7 @@ from dengine._server.http.handler import (
     problem_response,
     text_of,
 )
+from dengine._server.lease_permissions import forbidden_lease, renew_leases, revoke_lease
 from dengine.errors import RequestError
 
 PAGE = 1000  # leases per response if no limit is given

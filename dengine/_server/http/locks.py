@@ -24,7 +24,7 @@ from dengine._core.store.txn_builder import check_put, with_idempotency_key
 from dengine._embedded.watches import EngineWatch
 from dengine._model.arguments import check_ttl
 from dengine._model.names import WAITERS
-from dengine._security.permissions import authorize, restricted
+from dengine._security.permissions import authorize
 from dengine._server import gate
 from dengine._server.http.handler import (
     Request,
@@ -34,6 +34,7 @@ from dengine._server.http.handler import (
     problem_response,
 )
 from dengine._server.http.leases import fields, lease_id, missing, revision
+from dengine._server.lease_permissions import restricted
 from dengine.errors import LeaseLostError, RequestError
 
 if TYPE_CHECKING:

@@ -1,0 +1,62 @@
+"""Authorizes the use of a lease.
+
+That needs the permission on all its keys, which other callers can change at any time.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from dengine._core.calls import leases
+from dengine._core.http.access import Caller
+from dengine._security.permissions import WRITE, forbidden
+from dengine.errors import Error, LeaseLostError
+
+if TYPE_CHECKING:
+    from dengine._core.calls.engine import EngineBase
+
+
+async def restricted(engine: EngineBase, caller: Caller, command: bytes) -> bytes:
+    """Return the command to submit for a caller, or raise AccessError; see `Caller.restrict`."""
+    if caller.denied_lease(command):
+        await engine._pin(consistency="linearizable")
+    if id := caller.denied_lease(command):
+        raise forbidden_lease(caller, WRITE, id)
+    return caller.restrict(command)
+
+
+async def revoke_lease(
+    engine: EngineBase, caller: Caller, id: int, idempotency: bytes | None = None
+) -> bool:
+    """Revoke a lease, and return whether it existed."""
+    command = await restricted(engine, caller, leases.revocation(id, idempotency))
+    try:
+        return await leases.submit_revocation(engine, command)
+    except LeaseLostError:  # it was out of scope when the command was applied
+        raise forbidden_lease(caller, WRITE, id) from None
+    except Error as error:
+        if error.outcome != "NO_MORE_KEYS":
+            raise
+    return await revoke_lease(engine, caller, id)  # locks must be released, and twice is harmless
+
+
+async def renew_leases(
+    engine: EngineBase, caller: Caller, ids: list[int]
+) -> tuple[list[int], list[int]]:
+    """Renew leases. Return those that do not exist, and those that the caller may not renew.
+
+    A renewal counts as made at the read that authorizes it. A key that is attached later gains only
+    the time until the renewal is committed.
+    """
+    if caller.may_all(WRITE, b"", None):
+        return await leases.renew(engine, ids), []
+    await engine._pin(consistency="linearizable")
+    gone = leases.ended(engine, ids)
+    denied = [id for id in ids if not caller.may_lease(WRITE, id)]
+    skipped = {*gone, *denied}
+    return gone + await leases.renew(engine, [id for id in ids if id not in skipped]), denied
+
+
+def forbidden_lease(caller: Caller, permission: int, id: int) -> Error:
+    """Return the error for a lease, without naming its keys, which the caller may not see."""
+    return forbidden(caller, permission, f"the keys of lease {id}")
