@@ -336,11 +336,28 @@ def test_handlers_read_through_the_gate() -> None:
     """Use `gate.read`. A pin that is only awaited is a barrier, and reads nothing."""
     server = ROOT / "dengine" / "_server"
     handlers = [*server.glob("http/**/*.py"), *server.glob("etcd/*.py")]
-    uses_pin = re.compile(r"[=(] ?await [\w.]*\._pin\(")
+    uses_pin = re.compile(r"[=(] ?await node_api\.pin\(")
     found = {
         str(path.relative_to(server)) for path in handlers if uses_pin.search(path.read_text())
     }
     assert found == PINS_OUTSIDE_THE_GATE
+
+
+def test_ports_use_a_node_only_through_its_interface() -> None:
+    """Add a function to node_api.py. Elsewhere a driver may only be passed on."""
+    server = ROOT / "dengine" / "_server"
+    found = [
+        f"{name_of(path)}:{node.lineno}"
+        for path in [*server.rglob("*.py"), ROOT / "dengine/_security/permissions.py"]
+        if path != server / "node_api.py"
+        for node in nodes_of(path)
+        if isinstance(node, ast.Attribute)
+        and (
+            node.attr in ("_driver", "_pin", "_commit")
+            or re.search(r"\bdriver$|driver_of\([^()]*\)$", ast.unparse(node.value))
+        )
+    ]
+    assert not found
 
 
 def test_no_error_is_swallowed() -> None:

@@ -12,6 +12,7 @@ from dengine._core.node.driver import Driver
 from dengine._model.arguments import CONSISTENCIES
 from dengine._node.node import Node
 from dengine._security.tokens import create_operator_token, has_operator_token
+from dengine._server import node_api
 from dengine._server.gate.incidents import Origin, note_refusal, note_size
 from dengine._server.gate.memory import response_memory
 from dengine._server.http.admission import Admission
@@ -38,9 +39,11 @@ def application_server(
     spans: "Spans | None" = None,
 ) -> HttpServer:
     """Build the server of the HTTP API."""
-    response_memory().pins.status = partial(status.report, engine._driver)
+    response_memory().pins.status = partial(status.report, node_api.driver_of(engine))
     router = Routes(client_routes(engine, config, max_watches, runner, admission), None, admission)
-    return http_server(config, limit, router.find, engine._driver, admission.guard, spans)
+    return http_server(
+        config, limit, router.find, node_api.driver_of(engine), admission.guard, spans
+    )
 
 
 def http_server(

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from dengine._core.calls import leases
 from dengine._core.http.access import Caller
 from dengine._security.permissions import WRITE, forbidden
+from dengine._server import node_api
 from dengine.errors import Error, LeaseLostError
 
 if TYPE_CHECKING:
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
 async def restricted(engine: EngineBase, caller: Caller, command: bytes) -> bytes:
     """Return the command to submit for a caller, or raise AccessError; see `Caller.restrict`."""
     if caller.denied_lease(command):
-        await engine._pin(consistency="linearizable")
+        await node_api.pin(engine, "linearizable")
     if id := caller.denied_lease(command):
         raise forbidden_lease(caller, WRITE, id)
     return caller.restrict(command)
@@ -50,7 +51,7 @@ async def renew_leases(
     """
     if caller.may_all(WRITE, b"", None):
         return await leases.renew(engine, ids), []
-    await engine._pin(consistency="linearizable")
+    await node_api.pin(engine, "linearizable")
     gone = leases.ended(engine, ids)
     denied = [id for id in ids if not caller.may_lease(WRITE, id)]
     skipped = {*gone, *denied}

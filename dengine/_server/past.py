@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from dengine._core.calls import writes
 from dengine._core.node import control, status
+from dengine._server import node_api
 from dengine._system.clock import monotonic
 from dengine.errors import Error, NoSpaceError, UnavailableError
 
@@ -24,7 +25,7 @@ NO_CHANGE = [{"key": b"\0", "version": {"<": 0}}], [{"delete": {"key": b"\0"}}]
 async def catch_up(engine: EngineBase) -> bool:
     """Wait until this node has applied all acknowledged writes. Return False if it cannot."""
     try:
-        await engine._pin(consistency="linearizable")
+        await node_api.pin(engine, "linearizable")
     except Error:
         return False
     return True
@@ -38,9 +39,9 @@ async def compact(node: Node, engine: EngineBase) -> None:
     """Write a snapshot, and delete every older snapshot and entry. Raise Error on failure."""
     if status.report(node.driver)["disk_full"]:
         raise NoSpaceError("the disk is full, so this node has dropped what it can of its past")
-    await engine._pin(consistency="linearizable")
+    await node_api.pin(engine, "linearizable")
     index = control.start_segment(node.driver)
-    await engine._commit(writes.txn(*NO_CHANGE), None)  # the newest segment is never deleted
+    await node_api.commit(engine, writes.txn(*NO_CHANGE))  # the newest segment is never deleted
     await node.take_snapshot()
     end = monotonic() + DELETE_S
     while not control.drop_past(node.driver, index):

@@ -27,6 +27,7 @@ from dengine._node.node import Node
 from dengine._node.served import mark_new
 from dengine._node.transport import Listener, listen
 from dengine._security.tls import identity_of
+from dengine._server import node_api
 from dengine._server.application import application_server, create_admission
 from dengine._server.executor import Executor
 from dengine._server.gate import GC_THRESHOLDS
@@ -247,7 +248,7 @@ class Service:
                 replay.result()
             self.runner.start(engine)
         admission = create_admission(remote, node, config)
-        node.driver.requests.value_bytes = config.limits.value_bytes
+        node_api.limit_values(node.driver, config.limits.value_bytes)
         http = application_server(
             config, remote, self.runner, admission, limit, max_watches, self.spans
         )

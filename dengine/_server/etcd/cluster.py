@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from dengine._core.node import status
 from dengine._model.verdict import role_of
+from dengine._server import node_api
 from dengine._server.etcd.errors import UNIMPLEMENTED, EtcdError
 from dengine.config._schema import split_address
 from dengine.errors import Error, OverloadedError
@@ -147,7 +148,7 @@ class Quorum:
 
     def probe(self) -> None:
         try:
-            read = asyncio.ensure_future(self.engine._pin(consistency="linearizable"))
+            read = asyncio.ensure_future(node_api.pin(self.engine, "linearizable"))
         except Error as error:
             self.probed(error)
         else:

@@ -14,7 +14,7 @@ import msgspec
 
 from dengine._core.http.access import UNRESTRICTED, Caller
 from dengine._core.http.response import Problem
-from dengine._server import gate
+from dengine._server import gate, node_api
 from dengine._server.etcd import errors, operations
 from dengine._server.etcd.cluster import CLUSTER, SERVER
 from dengine._server.etcd.errors import HTTP_STATUS, EtcdError, to_etcd_error
@@ -164,7 +164,7 @@ class Gateway:
             authorize_watch(caller, create)
         if self.watches.count + max(1, len(creates)) > self.watches.limit:
             return Problem.TOO_MANY_WATCHES
-        await self.engine._pin(consistency="linearizable")  # without a leader, fail with 503
+        await node_api.pin(self.engine, "linearizable")  # without a leader, fail with 503
         watches = WatchStream(self.watches, caller, partial(next, iter(requests), None))
         return stream("WatchResponse", watches.responses())
 
@@ -175,7 +175,7 @@ class Gateway:
         """Report whether a linearizable read succeeds, or a local one with ?serializable=true."""
         local = parse_qs(request.query).get("serializable") == ["true"]
         try:
-            await self.engine._pin(consistency="eventual" if local else "linearizable")
+            await node_api.pin(self.engine, "eventual" if local else "linearizable")
         except Error:
             return Response(b'{"health":"false"}', status=503, code="unhealthy")
         return Response(b'{"health":"true"}')

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls import tokens
 from dengine._core.http.access import UNRESTRICTED, Caller
-from dengine._server import gate
+from dengine._server import gate, node_api
 from dengine._server.etcd import errors
 from dengine._server.etcd.connections import UNCOUNTED_BYTES, Call, Server
 from dengine._server.etcd.errors import EtcdError, to_etcd_error
@@ -242,7 +242,7 @@ class Grpc:
         """End the endless calls whose token was changed or revoked."""
         if self.server.drained is not None:
             return
-        records = tokens.records(self.operations.engine._driver)
+        records = tokens.records(node_api.driver_of(self.operations.engine))
         self.server.loop.call_later(TOKENS_S, self.check_tokens, records)
         if records is not before:
             for connection in self.server.open:

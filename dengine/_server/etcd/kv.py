@@ -23,7 +23,7 @@ from dengine._core.store.txn import (
 )
 from dengine._core.store.txn_builder import check_put, check_puts
 from dengine._model.outcomes import failure
-from dengine._server import gate
+from dengine._server import gate, node_api
 from dengine._server.etcd.errors import (
     INVALID,
     UNAVAILABLE,
@@ -118,8 +118,8 @@ class Keys:
         if request.lease:
             command, result = writes.put(request.key, request.value, lease=request.lease)
             try:
-                revision = await self.engine._commit(
-                    Write(await restricted(self.engine, caller, command), result)
+                revision = await node_api.commit(
+                    self.engine, Write(await restricted(self.engine, caller, command), result)
                 )
             except LeaseLostError:
                 raise await attach_error(self.engine, [request.lease]) from None
@@ -439,8 +439,8 @@ class Plan:
                 [{"txn": {"compare": comparisons(each)}} for each in then],
                 [{"txn": {"compare": comparisons(each)}} for each in otherwise],
             )
-            found: TxnResult = await self.engine._commit(
-                Write(only_comparisons.command, lambda result: result)
+            found: TxnResult = await node_api.commit(
+                self.engine, Write(only_comparisons.command, lambda result: result)
             )
             taken = then if found.succeeded else otherwise
             for request, (succeeded, _) in zip(taken, found.results or (), strict=False):

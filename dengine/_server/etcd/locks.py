@@ -16,6 +16,7 @@ from dengine._core.calls import leases, writes
 from dengine._core.calls.watch import TaskWatcher
 from dengine._core.store.scan import Part
 from dengine._core.store.txn_builder import check_put
+from dengine._server import node_api
 from dengine._server.etcd.errors import no_key, no_lease
 from dengine._server.etcd.leases import attach_error
 from dengine._server.etcd.native import (
@@ -73,7 +74,7 @@ class Locks:
         join = writes.txn([{"key": key, "version": 0}], [put], [put, {"entry": {"key": key}}])
         write = writes.Write(await restricted(self.engine, caller, join.command), lambda raw: raw)
         while True:
-            commit = asyncio.ensure_future(self.engine._commit(write))
+            commit = asyncio.ensure_future(node_api.commit(self.engine, write))
             joined = None
             remove = True
             try:
@@ -120,7 +121,7 @@ class Locks:
             [{"key": key, "created": created}],
             [{"txn": {"compare": [is_shared, is_oldest], "otherwise": [{"delete": {"key": key}}]}}],
         )
-        self.engine._commit(write).add_done_callback(lambda done: done.exception())
+        node_api.commit(self.engine, write).add_done_callback(lambda done: done.exception())
 
     async def unlock(self, request: UnlockRequest, _: Caller) -> UnlockResponse:
         if not request.key:
@@ -145,7 +146,7 @@ class Locks:
                 del queue.task  # its CancelledError will refer to the queue
                 if self.queues.get(prefix) is queue:
                     del self.queues[prefix]
-        pin = await self.engine._pin(consistency="linearizable")  # the queue may lag behind
+        pin = await node_api.pin(self.engine, "linearizable")  # the queue may lag behind
         row = next(pin.scan(b"", key, key + b"\0", part=Part.ROWS), None)
         return created if row is not None and row[ROW_CREATE_REVISION] == created else 0
 
@@ -191,7 +192,7 @@ class Queue:
 
     async def load(self) -> int:
         """Read all keys and return the revision of that read."""
-        pin = await self.engine._pin(consistency="eventual")
+        pin = await node_api.pin(self.engine, "eventual")
         scan = pin.scan(self.prefix, part=Part.ROWS)
         created = {row[ROW_KEY]: row[ROW_CREATE_REVISION] for row in scan.take(BATCH, BATCH_BYTES)}
         while not scan.ended:

@@ -14,7 +14,7 @@ from dengine._core.calls import history
 from dengine._core.calls.pacing import SMALL_BYTES
 from dengine._core.store.scan import Part
 from dengine._core.store.txn import results_size
-from dengine._server import gate
+from dengine._server import gate, node_api
 from dengine._server.etcd.errors import compacted, future_revision, no_key
 from dengine._server.etcd.native import (
     ROW_CREATE_REVISION,
@@ -179,7 +179,7 @@ def may_be_large(engine: EngineBase, request: RangeRequest) -> bool:
     if not (request.key and request.range_end):
         return False
     span = bounds(request.key, request.range_end)
-    return size_of(engine._driver.core.kv.pin(), span, request) > SMALL_BYTES
+    return size_of(node_api.pin_now(engine), span, request) > SMALL_BYTES
 
 
 def with_values(pin: Pin, rows: Iterable[PartialRow]) -> Iterator[PartialRow]:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls import history
 from dengine._core.calls.watch import TaskWatcher
-from dengine._server import gate
+from dengine._server import gate, node_api
 from dengine._server.etcd.native import (
     ROW_MOD_REVISION,
     ROW_VALUE,
@@ -226,7 +226,7 @@ class WatchStream:
                     requests = list(islice(iter(self.receive, None), REQUESTS))
                     if any(each.create_request is not None for each in requests):
                         # A watch without a start revision begins after every acknowledged write.
-                        await self.engine._pin(consistency="linearizable")
+                        await node_api.pin(self.engine, "linearizable")
                     await self.room()
                     for request in requests:
                         if request.create_request is not None:
@@ -273,7 +273,7 @@ class WatchStream:
                 if self.shared.operations.deletions.may_have(span, since, base):
                     return
                 with suppress(CompactedError):
-                    view = View(await self.engine._pin(consistency="eventual"), span)
+                    view = View(await node_api.pin(self.engine, "eventual"), span)
                     await view.rewind(self.engine, base, None)
                     for rows in view.batches(None):
                         if any(row[ROW_MOD_REVISION] > since for row in rows):

@@ -30,6 +30,7 @@ from dengine._core.calls.writes import TxnResult, Write, txn_result
 from dengine._core.http.access import UNRESTRICTED, Caller
 from dengine._core.store import txn
 from dengine._core.store.scan import Part, Scan
+from dengine._server import node_api
 from dengine._server.gate import incidents
 from dengine._server.gate.memory import Hold
 from dengine._server.lease_permissions import restricted
@@ -119,7 +120,7 @@ async def read(
     engine: EngineBase, consistency: Consistency | None, size_of: Callable[[Pin], int]
 ) -> Pin:
     """Return a view of the store, from which the caller may read about `size_of(view)` bytes."""
-    pin = await engine._pin(consistency=consistency)
+    pin = await node_api.pin(engine, consistency)
     await admit(size_of(pin))
     return pin
 
@@ -128,7 +129,7 @@ async def scan(
     engine: EngineBase, consistency: Consistency | None, scan_of: Callable[[Pin], Scan[T]]
 ) -> tuple[Pin, Scan[T]]:
     """Like `read`, for a range or a single key."""
-    pin = await engine._pin(consistency=consistency)
+    pin = await node_api.pin(engine, consistency)
     await admit((found := scan_of(pin)).size())
     return pin, found
 
@@ -141,10 +142,9 @@ def row(
 
 async def evaluate(engine: EngineBase, consistency: Consistency, command: bytes) -> TxnResult:
     """Run a read-only transaction. It reads the store as it is in its turn, which is no older."""
-    core = engine._driver.core
-    await read(engine, consistency, lambda _: txn.estimate_results(core.kv, command))
+    await read(engine, consistency, lambda _: node_api.estimate_results(engine, command))
     current().is_final = True
-    return txn_result(*txn.evaluate(core.kv, command))
+    return node_api.evaluate(engine, command)
 
 
 async def commit(engine: EngineBase, caller: Caller, command: bytes) -> TxnResult:
@@ -153,8 +153,8 @@ async def commit(engine: EngineBase, caller: Caller, command: bytes) -> TxnResul
         command = await restricted(engine, caller, command)
     work = current()
     work.check_caller()
-    work.reserve(txn.estimate_results(engine._driver.core.kv, command))
-    result: TxnResult = await engine._commit(Write(command, work.keep_txn))
+    work.reserve(node_api.estimate_results(engine, command))
+    result: TxnResult = await node_api.commit(engine, Write(command, work.keep_txn))
     if (size := txn.results_size(result.results)) > TINY_BYTES:
         await admit(size)
     return result

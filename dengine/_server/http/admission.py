@@ -34,7 +34,7 @@ from dengine._security.callers import (
 )
 from dengine._security.permissions import forbidden
 from dengine._security.tokens import OPERATOR_NAME, decode_record, hashed, is_marker, token_error
-from dengine._server import gate
+from dengine._server import gate, node_api
 from dengine._server.http.handler import (
     PUTS_PATH,
     Handler,
@@ -102,10 +102,12 @@ class Admission:
         self.has_confirmed = False  # since the start
         self.unapplied = [
             Change(index, name.decode(), decode_record(record).certificate)
-            for index, name, record in tokens.unapplied(engine._driver)
+            for index, name, record in tokens.unapplied(node_api.driver_of(engine))
             if not is_marker(name.decode())
         ]
-        self.guard = Guard(engine._driver, required, self.find_caller, names_of, self.on_unknown)
+        self.guard = Guard(
+            node_api.driver_of(engine), required, self.find_caller, names_of, self.on_unknown
+        )
 
     def find_caller(
         self, records: dict[bytes, bytes], authorization: bytes | None, certificate: tuple[str, ...]
@@ -130,13 +132,13 @@ class Admission:
         """Return whether this node may have applied a change for the caller before its restart, and
         has yet to apply it again."""
         return not self.has_confirmed and any(
-            change.entry > tokens.applied(self.engine._driver)
+            change.entry > tokens.applied(node_api.driver_of(self.engine))
             for change in self.unapplied
             if change.name == caller.name or change.certificate in certificate
         )
 
     def lacks_records(self) -> bool:
-        return not self.has_confirmed and tokens.is_empty(self.engine._driver)
+        return not self.has_confirmed and tokens.is_empty(node_api.driver_of(self.engine))
 
     def protect(self, rule: Rule, handler: Handler, stale: bool) -> Handler:
         """Wrap the handler with its route's rule. For `stale`, see `identify`."""
@@ -196,7 +198,7 @@ class Admission:
         could forget a refusal in a crash."""
         if not await self.confirm():
             return None
-        caller, driver = current_caller(), self.engine._driver
+        caller, driver = current_caller(), node_api.driver_of(self.engine)
         index, ends = tokens.applied(driver), monotonic() + BARRIER_S
         while not (is_known(caller) or tokens.is_stored(driver, index)):
             if monotonic() > ends:
@@ -216,7 +218,7 @@ class Admission:
         epoch = self.guard.epoch
         try:
             async with asyncio.timeout(seconds):
-                await self.engine._pin(consistency="linearizable")
+                await node_api.pin(self.engine, "linearizable")
         except (Error, TimeoutError):
             return False
         self.guard.confirm(epoch)

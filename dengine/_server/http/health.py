@@ -21,6 +21,7 @@ from dengine._core.http.server import Connection, HttpServer
 from dengine._core.node import status
 from dengine._security.tls import EXPIRY_WARNING_S
 from dengine._security.tokens import redacted
+from dengine._server import node_api
 from dengine._server.gate.incidents import recent_refusals
 from dengine._server.http.admission import Admission
 from dengine._server.http.handler import (
@@ -223,7 +224,7 @@ class Health:
         if request.query:
             return Problem.NO_CHECK
         try:
-            await self.engine._pin(consistency="linearizable")
+            await node_api.pin(self.engine, "linearizable")
         except Error as error:
             return problem_response(f"{error}; it is safe to retry", "not_confirmed", 503)
         return as_json(self.state(public=False))

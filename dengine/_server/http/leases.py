@@ -16,7 +16,7 @@ from dengine._core.http.body import without_bom
 from dengine._model.arguments import check_ttl
 from dengine._model.types import Consistency
 from dengine._security.permissions import authorize
-from dengine._server import gate
+from dengine._server import gate, node_api
 from dengine._server.http.handler import (
     Request,
     Response,
@@ -172,7 +172,7 @@ async def read_lease(
     engine: EngineBase, caller: Caller, id: int, consistency: Consistency | None
 ) -> tuple[int, int, int, list[bytes]] | None:
     """Return what `leases.lease` does, or raise AccessError."""
-    await engine._pin(consistency=consistency)
+    await node_api.pin(engine, consistency)
     summaries = await leases.leases(engine, id - 1, 1, consistency="eventual")
     await gate.admit(sum(count * LEASE_BYTES for each, _, _, count in summaries if each == id))
     found = await leases.lease(engine, id, consistency="eventual")
@@ -185,7 +185,7 @@ async def read_lease(
 
 def revision(engine: EngineBase) -> dict[str, str]:
     """Return the Dengine-Revision header, by which clients recognize a node's response."""
-    return {"Dengine-Revision": str(engine._driver.core.kv.revision)}
+    return {"Dengine-Revision": str(node_api.revision(engine))}
 
 
 def missing(what: str, engine: EngineBase) -> Response:

@@ -25,7 +25,7 @@ from dengine._embedded.watches import EngineWatch
 from dengine._model.arguments import check_ttl
 from dengine._model.names import WAITERS
 from dengine._security.permissions import authorize
-from dengine._server import gate
+from dengine._server import gate, node_api
 from dengine._server.http.handler import (
     Request,
     Response,
@@ -125,7 +125,7 @@ class Locks:
         self, name: locks.Name, key: bytes, lease: int, seconds: float
     ) -> tuple[int, backend.QueuePosition]:
         """Return the token and the position of the lease's key."""
-        pin = await self.engine._pin(consistency="linearizable", timeout=seconds)
+        pin = await node_api.pin(self.engine, "linearizable", seconds)
         token = 0
         if row := next(pin.scan(b"", key, key + b"\0", part=Part.ROWS), None):
             _, _, mod_revision, _, _, key_lease = row
@@ -139,7 +139,7 @@ class Locks:
         put = {"put": {"key": key, "value": value, "lease": lease}}
         write = writes.txn([{"key": key, "lease": lease}], [], [{"delete": {"key": key}}, put])
         command = await restricted(self.engine, request.caller, write.command)
-        await self.engine._commit(writes.Write(command, lambda raw: raw))
+        await node_api.commit(self.engine, writes.Write(command, lambda raw: raw))
 
     async def wait_for_change(self, key: bytes, since: int, seconds: float) -> None:
         try:
@@ -168,7 +168,7 @@ class Locks:
         write = writes.lock(key, request.body, lease, ttl)
         if (idempotency := idempotency_key(request)) is not None:
             write = write._replace(command=with_idempotency_key(write.command, idempotency))
-        waiter = Waiter(*await self.engine._commit(write))
+        waiter = Waiter(*await node_api.commit(self.engine, write))
         return Response(msgspec.json.encode(waiter), headers=revision(self.engine))
 
     async def position(self, request: Request) -> Response:

@@ -16,7 +16,7 @@ from dengine._core.http.body import without_bom
 from dengine._model.names import MSGPACK
 from dengine._model.outcomes import failure, sentence
 from dengine._security.permissions import authorize
-from dengine._server import gate
+from dengine._server import gate, node_api
 from dengine._server.gate.memory import require_room
 from dengine._server.http.handler import (
     Request,
@@ -77,11 +77,12 @@ class Machines:
             authorize(request.caller, "command" if changes else "query")
             require_room()
             work.reserve(self.sizes.get((machine, name), 0))
-            core = self.engine._driver.core  # the runner would go on, as in an Engine
-            if changes and core.unavailable:
+            # Without these checks the runner would go on waiting, as it does in an Engine.
+            is_unavailable = node_api.is_unavailable(self.engine)
+            if changes and is_unavailable:
                 raise failure("PROPOSED_NOTHING")
-            if not changes and (core.unavailable or core.is_empty):
-                await self.engine._pin(consistency=policy)
+            if not changes and (is_unavailable or node_api.is_empty(self.engine)):
+                await node_api.pin(self.engine, policy)
             args, named = arguments(request.body, request.headers.get("content-type") == MSGPACK)
             key = idempotency_key(request)
             request_id = (

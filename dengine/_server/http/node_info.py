@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from dengine._core.node import status
+from dengine._server import node_api
 from dengine._server.http.handler import Request, Response, as_json
 from dengine._server.http.idempotency import deadline_times
 from dengine._server.http.puts import MAX_PUTS
@@ -53,7 +54,7 @@ class NodeRole(msgspec.Struct):
 
 def node_limits(engine: EngineBase, config: Config, _: Request) -> Response:
     """Serve GET /limits. Clients call it for a deadline, and before they grow a batch."""
-    state = status.report(engine._driver)
+    state = status.report(node_api.driver_of(engine))
     limits = NodeLimits(
         config.limits.key_bytes,
         config.limits.value_bytes,
@@ -63,7 +64,7 @@ def node_limits(engine: EngineBase, config: Config, _: Request) -> Response:
         unavailable=state["unavailable"],
     )
     headers = {"Dengine-Revision": str(state["revision"])}
-    if (now_ms := engine._driver.requests.deadlines.current_ms()) is not None:
+    if (now_ms := node_api.time_ms(engine)) is not None:
         valid_ms, reuse_ms = deadline_times(config.http.idempotency_retention_ms)
         headers["Dengine-Deadline"] = f"{now_ms + valid_ms}; max-age={reuse_ms // 1000}"
     return Response(msgspec.json.encode(limits), headers=headers)
@@ -71,6 +72,6 @@ def node_limits(engine: EngineBase, config: Config, _: Request) -> Response:
 
 def role(engine: EngineBase, config: Config, _: Request) -> Response:
     consistency = config.raft.read_consistency.default_consistency
-    is_leader = status.is_primary(engine._driver)
-    leader = status.leader_process(engine._driver)
+    is_leader = status.is_primary(node_api.driver_of(engine))
+    leader = status.leader_process(node_api.driver_of(engine))
     return as_json(NodeRole(config.cluster.node_id, is_leader, consistency, leader))

@@ -23,7 +23,7 @@ from dengine._core.store.scan import Part, Scan
 from dengine._embedded.ranges import Range
 from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, PAGE_ITEMS
 from dengine._security.permissions import authorize
-from dengine._server import gate
+from dengine._server import gate, node_api
 from dengine._server.gate import incidents
 from dengine._server.gate.memory import require_room, response_memory
 from dengine._server.http.handler import (
@@ -82,7 +82,7 @@ async def get_range(engine: EngineBase, request: Request) -> Response | Problem:
         return problem_of(error)
     export = None
     if query.export:  # writes may have been applied since that pin was taken
-        pin, export = engine._driver.core.kv.pin(), Export(engine._driver)
+        pin, export = node_api.pin_now(engine), Export(node_api.driver_of(engine))
         scan = scan_of(pin)
     headers = {"Vary": "Accept", "Dengine-Revision": str(pin.revision)}
     if query.count:

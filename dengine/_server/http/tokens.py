@@ -28,6 +28,7 @@ from dengine._security.tokens import (
     owners,
     public_fields,
 )
+from dengine._server import node_api
 from dengine._server.http.handler import Request, Response, as_json, problem_response, with_problems
 from dengine.errors import Error, RequestError
 
@@ -85,7 +86,7 @@ class Tokens:
 
     async def all(self, request: Request) -> Response:
         request.parameters()
-        await self.engine._pin(consistency="linearizable")
+        await node_api.pin(self.engine, "linearizable")
         listed = [
             public_fields(name.decode(), record)
             for name, record in sorted(self.records.items())
@@ -96,7 +97,7 @@ class Tokens:
 
     @property
     def records(self) -> dict[bytes, bytes]:
-        return tokens.records(self.engine._driver)
+        return tokens.records(node_api.driver_of(self.engine))
 
     async def create(self, request: Request) -> Response:
         """Create a token. Unless a hash or certificate is given, generate it and return it once."""
@@ -107,7 +108,7 @@ class Tokens:
         if sum(not is_marker(each.decode()) for each in self.records) >= MAX_TOKENS:
             raise RequestError(f"the limit of {MAX_TOKENS} tokens is reached; revoke some first")
         if record.certificate:
-            await self.engine._pin(consistency="linearizable")
+            await node_api.pin(self.engine, "linearizable")
         if conflict := self.other_owner(name, record.certificate):
             return conflict
         if await tokens.create(self.engine, name.encode(), record.encode()):
@@ -125,7 +126,7 @@ class Tokens:
         body = parse_body(request)
         names_keys = body.allow or body.prefixes_base64 or body.prefixes is not msgspec.UNSET
         for _ in range(ATTEMPTS):
-            await self.engine._pin(consistency="linearizable")
+            await node_api.pin(self.engine, "linearizable")
             before = self.records.get(name.encode())
             if before is None:
                 return missing(name)
@@ -174,7 +175,7 @@ class Tokens:
 
     async def revoke(self, request: Request) -> Response:
         name = token_name(request)
-        await self.engine._pin(consistency="linearizable")
+        await node_api.pin(self.engine, "linearizable")
         await self.mark(decode_record(self.records.get(name.encode(), b"")).certificate)
         if await tokens.replace(self.engine, name.encode(), b""):
             return missing(name)

@@ -24,7 +24,7 @@ from dengine._embedded.watches import EngineWatch
 from dengine._model.outcomes import sentence
 from dengine._model.types import Event
 from dengine._security.permissions import authorize
-from dengine._server import gate
+from dengine._server import gate, node_api
 from dengine._server.gate.memory import Hold, response_memory
 from dengine._server.http.handler import (
     Request,
@@ -79,10 +79,9 @@ class WatchHandler:
             )
         try:
             query = parse_query(request)
-            watchers = self.engine._driver.core.watchers
-            if watchers.count >= self.limit and watchers.count_native() >= self.limit:
+            if node_api.has_native_watches(self.engine, self.limit):
                 return Problem.TOO_MANY_WATCHES
-            if self.engine._driver.core.unavailable:
+            if node_api.is_unavailable(self.engine):
                 return Problem.NO_LEADER
             watch = await EngineWatch(self.engine, **query).begin()
         except Error as error:

@@ -23,7 +23,7 @@ from dengine._embedded.ranges import Range
 from dengine._embedded.watches import EngineWatch
 from dengine._model.arguments import CONSISTENCIES
 from dengine._model.types import MAX_PAGE_ITEMS, Event
-from dengine._server import gate
+from dengine._server import gate, node_api
 from dengine._server.gate.backlog import Backlog
 from dengine._server.transports import has_unacked_bytes
 from dengine._shared.handshake import OPTIONAL_PIN
@@ -160,7 +160,7 @@ class Calls:
 
         async def read_later(pin: Pin | None) -> object:
             if pin is None:
-                await self.engine._pin(consistency="linearizable", timeout=call.timeout)
+                await node_api.pin(self.engine, "linearizable", call.timeout)
                 if (pin := pin_at(self.node.driver, revision, bool(id & OPTIONAL_PIN))) is None:
                     why = "has moved on" if id & OPTIONAL_PIN else "was restarted"
                     raise RevisionGoneError(
@@ -261,7 +261,7 @@ class Calls:
         self.on_close()
         self.on_close = watch.close
         await watch.begin()
-        is_behind = key is None and watch.revision < self.node.driver.core.kv.revision
+        is_behind = key is None and watch.revision < node_api.revision(self.engine)
         stream = WatchStream(self.connection, call.id, watch, self.server.watches, is_behind)
         self.on_resume = stream.send_events
         self.on_close = stream.close
@@ -269,10 +269,10 @@ class Calls:
 
     def do_leadership(self, call: Call) -> object:
         def send() -> None:
-            raft = self.node.driver.core.raft
+            term, leader = node_api.leadership(self.engine)
             if not self.connection.paused:
                 self.connection.respond(
-                    call.id, (raft.term, raft.leader or None, raft.leader == self.node.id), False
+                    call.id, (term, leader or None, leader == self.node.id), False
                 )
 
         self.on_close()
@@ -284,7 +284,8 @@ class Calls:
 
     # -------------------------------------------------------------------------------- the cluster
     def do_role(self, _: Call) -> tuple[int, bool]:
-        return self.node.driver.core.raft.leader, self.node.is_primary()
+        _, leader = node_api.leadership(self.engine)
+        return leader, self.node.is_primary()
 
     def do_status(self, _: Call) -> CoreStatus:
         return status.report(self.node.driver)

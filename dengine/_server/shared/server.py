@@ -24,6 +24,7 @@ from dengine._core.shared.server import Connection
 from dengine._core.shared.table import NodeTable
 from dengine._node.datadir import SOCKET_BACKLOG
 from dengine._node.transport import Listener, listen
+from dengine._server import node_api
 from dengine._server.shared.calls import Calls, Handle, ServerState
 from dengine._server.shared.memory import read_only_copy
 from dengine._shared.handshake import GREETING, MAGIC, PROTOCOL, WELCOME, layout, peer_user
@@ -85,9 +86,7 @@ class SharedServer(ServerState):
                 name: dengine._shared.machine_code.code_of(type(each))
                 for name, each in machines.items()
             }
-        assert node.driver.snapshots.on_snapshot is not None  # set by its Directory
-        self._start_snapshot = node.driver.snapshots.on_snapshot
-        node.driver.snapshots.on_snapshot = self._before_snapshot
+        self._start_snapshot = node_api.wrap_snapshots(node.driver, self._before_snapshot)
         self._timer = node.loop.call_soon(self._report_progress)
 
     async def listen(self) -> None:
