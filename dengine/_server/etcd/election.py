@@ -34,6 +34,7 @@ from dengine._server.etcd.native import (
     WITH_ROWS,
 )
 from dengine._server.etcd.ranges import BATCH, BATCH_BYTES, key_value
+from dengine._server.etcd.revisions import to_etcd
 from dengine._server.gate.memory import response_memory
 
 if TYPE_CHECKING:
@@ -54,7 +55,9 @@ class Elections:
 
     async def campaign(self, request: CampaignRequest, caller: Caller) -> CampaignResponse:
         key, created, lease = await self.locks.acquire(request, caller, request.value)
-        return {"leader": {"name": request.name, "key": key, "rev": created + 1, "lease": lease}}
+        return {
+            "leader": {"name": request.name, "key": key, "rev": to_etcd(created), "lease": lease}
+        }
 
     async def proclaim(self, request: ProclaimRequest, caller: Caller) -> ProclaimResponse:
         leader = leader_of(request)
@@ -143,4 +146,4 @@ def leader_of(request: ProclaimRequest | ResignRequest) -> LeaderKey:
 
 
 def leader_response(revision: int, row: Row) -> LeaderResponse:
-    return {"header": {"revision": revision + 1}, "kv": key_value(row)}
+    return {"header": {"revision": to_etcd(revision)}, "kv": key_value(row)}

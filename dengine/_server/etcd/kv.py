@@ -71,6 +71,7 @@ from dengine._server.etcd.ranges import (
     rows_needed,
     select,
 )
+from dengine._server.etcd.revisions import from_etcd, to_etcd
 from dengine._server.gate import incidents
 from dengine._server.http.handler import offload
 from dengine._server.lease_permissions import restricted
@@ -125,7 +126,7 @@ class Keys:
                 raise await attach_error(self.engine, [request.lease]) from None
         else:
             revision = await self.engine.put(request.key, request.value)
-        return {"header": {"revision": revision + 1}}
+        return {"header": {"revision": to_etcd(revision)}}
 
     async def delete(self, request: DeleteRangeRequest, caller: Caller) -> DeleteRangeResponse:
         header, found = await self.run_single(RequestOp(request_delete_range=request), caller)
@@ -156,7 +157,7 @@ class Keys:
     async def compact(self, request: CompactionRequest, _: Caller) -> CompactionResponse:
         if request.revision < 0:
             raise compacted()
-        if refusal := await history.compact(self.engine, max(0, request.revision - 1)):
+        if refusal := await history.compact(self.engine, max(0, from_etcd(request.revision))):
             raise compacted() if refusal == history.ALREADY_COMPACTED else future_revision()
         return {}
 
@@ -294,7 +295,7 @@ class Results:
 
     def set_revision(self, revision: int) -> None:
         """Fill in the headers, given the store revision after the whole transaction."""
-        after = revision + 1  # in etcd's numbering
+        after = to_etcd(revision)
         before = after - 1 if self.changed else after
         for header, changed in self.headers:
             header["revision"] = after if changed else before
@@ -422,7 +423,7 @@ class Plan:
         responses = await offload(size, lambda: [read(results) for read in taken.reads])
         results.set_revision(found.revision)
         return {
-            "header": {"revision": found.revision + 1},
+            "header": {"revision": to_etcd(found.revision)},
             "succeeded": succeeded,
             "responses": responses,
         }

@@ -34,6 +34,7 @@ from dengine._server.etcd.leases import Leases
 from dengine._server.etcd.locks import Locks
 from dengine._server.etcd.permissions import CHECKS
 from dengine._server.etcd.ranges import may_be_large
+from dengine._server.etcd.revisions import to_etcd
 from dengine._server.etcd.slots import Slots
 from dengine._server.route_table import ETCD, RULES
 
@@ -199,7 +200,7 @@ class Operations:
     def with_header(self, found: R) -> R:
         """Complete the response's header. Its revision defaults to the store's current one."""
         now, term, _, _ = history.position(self.engine)
-        revision = found["header"]["revision"] if "header" in found else now + 1
+        revision = found["header"]["revision"] if "header" in found else to_etcd(now)
         found["header"] = {
             "cluster_id": self.cluster_id,
             "member_id": self.member_id,

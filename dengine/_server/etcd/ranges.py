@@ -23,6 +23,7 @@ from dengine._server.etcd.native import (
     ROW_VALUE,
     ROW_VERSION,
 )
+from dengine._server.etcd.revisions import from_etcd, to_etcd
 from dengine._server.gate import incidents
 from dengine._server.gate.memory import Hold
 
@@ -91,7 +92,7 @@ def key_value(row: PartialRow, *, with_value: bool = True) -> KeyValue:
     key, value, mod_revision, create_revision, version, lease = row
     return {
         "key": key,
-        "create_revision": create_revision + 1,
+        "create_revision": create_revision + 1,  # `to_etcd`, without a call for each row
         "mod_revision": mod_revision + 1,
         "version": version,
         "value": value if with_value and value is not None else b"",
@@ -109,11 +110,11 @@ async def read_range(engine: EngineBase, request: RangeRequest) -> RangeResponse
         span = bounds(key, request.range_end)
         pin = await gate.read(engine, consistency, lambda pin: size_of(pin, span, request))
         return {
-            "header": {"revision": pin.revision + 1},
+            "header": {"revision": to_etcd(pin.revision)},
             **await select(engine, pin, span, request),
         }
     pin, scan = await gate.row(engine, consistency, key)  # the common case
-    header: Header = {"revision": pin.revision + 1}
+    header: Header = {"revision": to_etcd(pin.revision)}
     row = next(scan, None)
     return (
         {"header": header}
@@ -136,7 +137,7 @@ async def select(
     if request.revision > 0:
         check_revision(engine, request.revision, pin.revision)
     if 0 < request.revision <= pin.revision:
-        await view.rewind(engine, request.revision - 1, limit)
+        await view.rewind(engine, from_etcd(request.revision), limit)
     if span.empty:
         return {}
     if len(pin) > THREADED_COUNT and request.range_end:
@@ -192,7 +193,7 @@ def with_values(pin: Pin, rows: Iterable[PartialRow]) -> Iterator[PartialRow]:
 
 def check_revision(engine: EngineBase, revision: int, newest: int) -> None:
     """Raise EtcdError if the revision, in etcd's numbering, is compacted or in the future."""
-    if revision > newest + 1:
+    if revision > to_etcd(newest):
         raise future_revision()
     _, _, compacted_below, _ = history.position(engine)
     if revision < compacted_below:
@@ -301,7 +302,7 @@ def filter_and_sort(request: RangeRequest, rows: list[Row]) -> list[Row]:
             rows = [
                 row
                 for row in rows
-                if (not low or at(row) + 1 >= low) and (not high or at(row) + 1 <= high)
+                if (not low or to_etcd(at(row)) >= low) and (not high or to_etcd(at(row)) <= high)
             ]
     if request.sort_order or request.sort_target != KEY:
         rows = sorted(

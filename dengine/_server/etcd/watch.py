@@ -27,6 +27,7 @@ from dengine._server.etcd.native import (
 )
 from dengine._server.etcd.permissions import authorize_watch
 from dengine._server.etcd.ranges import View, bounds, key_value, shortened
+from dengine._server.etcd.revisions import since_for, start_after, to_etcd
 from dengine._server.etcd.slots import Slots
 from dengine._server.gate import incidents
 from dengine._server.gate.memory import response_memory
@@ -75,11 +76,11 @@ class Watch:
         self.idle = True  # no events since the last progress timer
         revision, _, compacted, base = history.position(engine)
         span = bounds(create.key or b"\0", create.range_end)
-        since = revision if create.start_revision <= 0 else create.start_revision - 2
+        since = revision if create.start_revision <= 0 else since_for(create.start_revision)
         self.sent = since = max(0, min(since, revision))
         self.is_behind = bool(create.range_end) and since < revision  # so a response may be large
         self.compacted = compacted  # its events have no previous state
-        oldest = max(compacted, base + 2 if base else 0)
+        oldest = max(compacted, start_after(base) if base else 0)
         self.watcher = None
         if 0 < create.start_revision < oldest:
             self.end = {"canceled": True, "compact_revision": oldest}
@@ -111,7 +112,7 @@ class Watch:
                     self.sent = self.complete
                     break
                 self.sent = found.revision
-                if found.revision + 1 >= self.first:
+                if to_etcd(found.revision) >= self.first:
                     events += self.events(found.changes)
                 for key, before, after in found.changes:
                     size += len(key) + len(before[ROW_VALUE] if before else b"")
@@ -120,7 +121,7 @@ class Watch:
                     break
         except CompactedError as error:
             self.close()
-            self.end = {"canceled": True, "compact_revision": error.revision + 2}
+            self.end = {"canceled": True, "compact_revision": start_after(error.revision)}
         self.is_behind = self.waiter is None and size > 0
         if not events:
             return None
@@ -135,10 +136,12 @@ class Watch:
             if kind in self.filters:
                 continue
             kv: KeyValue = (
-                {"key": key, "mod_revision": self.sent + 1} if after is None else key_value(after)
+                {"key": key, "mod_revision": to_etcd(self.sent)}
+                if after is None
+                else key_value(after)
             )
             event: Event = {"type": kind, "kv": kv}
-            if self.prev_kv and before is not None and self.sent + 1 > self.compacted:
+            if self.prev_kv and before is not None and to_etcd(self.sent) > self.compacted:
                 event["prev_kv"] = key_value(before)
             found.append(event)
         return found
@@ -262,7 +265,7 @@ class WatchStream:
     async def skip_unchanged(self, create: WatchCreateRequest) -> None:
         """If a watch starts before the history but has missed nothing, start it there instead."""
         span = bounds(create.key or b"\0", create.range_end)
-        since = max(0, create.start_revision - 2)
+        since = max(0, since_for(create.start_revision))
         _, _, compacted, base = history.position(self.engine)
         if since >= base or create.start_revision < max(1, compacted) or self.refusal(create):
             return
@@ -280,7 +283,7 @@ class WatchStream:
                             return
                         await gate.step()
                     if base == history_base(self.engine):
-                        create.start_revision = base + 2
+                        create.start_revision = start_after(base)
                         return
 
     def respond(self, request: WatchRequest) -> WatchResponse | None:
@@ -361,7 +364,7 @@ class WatchStream:
         if not self.ready:
             self.wants_progress = False
             # A client resumes after this revision, which must not precede the start of a watch.
-            if watches and all(watch.first <= revision + 2 for watch in watches):
+            if watches and all(watch.first <= start_after(revision) for watch in watches):
                 yield self.response(NO_WATCH, revision, {})
 
     def on_timer(self) -> None:
@@ -373,7 +376,11 @@ class WatchStream:
         self.timer_expired = False
         self.timer = asyncio.get_running_loop().call_later(PROGRESS_S, self.on_timer)
         for watch in [each for each in self.watches.values() if each.progress_notify]:
-            if watch.idle and watch.waiter is not None and watch.first <= watch.complete + 2:
+            if (
+                watch.idle
+                and watch.waiter is not None
+                and watch.first <= start_after(watch.complete)
+            ):
                 yield self.response(watch.number, watch.complete, {})
             watch.idle = True
 
@@ -382,6 +389,6 @@ class WatchStream:
         response: WatchResponse = (
             {"watch_id": number, **fields}
             if revision is None
-            else {"header": {"revision": revision + 1}, "watch_id": number, **fields}
+            else {"header": {"revision": to_etcd(revision)}, "watch_id": number, **fields}
         )
         return self.shared.operations.with_header(response)
