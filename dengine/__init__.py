@@ -65,7 +65,7 @@ if TYPE_CHECKING:
     from dengine._preload import preload
     from dengine.cache import AsyncCache, Cache
     from dengine.client import Client
-    from dengine.client._async import AsyncClient
+    from dengine.client._tasks import AsyncClient
     from dengine.engine import Engine, Leadership
     from dengine.errors import Refused
     from dengine.store import Store
@@ -97,7 +97,7 @@ else:
         "_api.transact._sync": ("Transaction",),
         "cache": ("AsyncCache", "Cache"),
         "client": ("Client",),
-        "client._async": ("AsyncClient",),
+        "client._tasks": ("AsyncClient",),
         "engine": ("Engine", "Leadership"),
         "errors": ("Refused",),
         "store": ("Store", "open"),

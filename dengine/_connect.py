@@ -21,7 +21,7 @@ from dengine.errors import ConfigError
 
 if TYPE_CHECKING:
     from dengine.client import Client
-    from dengine.client._async import AsyncClient
+    from dengine.client._tasks import AsyncClient
     from dengine.engine import Engine
     from dengine.store import Store
 
@@ -81,7 +81,7 @@ def connect_async(url: Url) -> Engine | AsyncClient:
     """Return a shared Engine or an AsyncClient, for `async with`. See `connect`."""
     directory, endpoints, options = parse(url)
     if endpoints:
-        return dengine.client._async.AsyncClient(endpoints, **options)
+        return dengine.client._tasks.AsyncClient(endpoints, **options)
     require_core(f"a local store ({directory})")
     strategy = options.get("strategy")
     overrides = {"cluster.count_downtime": options.get("count_downtime")}

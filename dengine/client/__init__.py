@@ -1,6 +1,6 @@
 """HTTP clients for a cluster. They never load the engine, and Client does not load asyncio.
 
-_sync.py, _async.py     Client and AsyncClient; _base.py has what they share
+_threads.py, _tasks.py  Client and AsyncClient; _base.py has what they share
 _coroutines.py          generated: the methods of AsyncClient that an Engine starts at once
 _backend/               their primitives, each as one or more requests
 _commands/              builds each request and decodes its result
@@ -17,10 +17,10 @@ _poller.py              waits for a task whose event loop cannot, as on Windows
 from typing import TYPE_CHECKING
 
 from dengine import _later as later
-from dengine.client._sync import Client
+from dengine.client._threads import Client
 
 if TYPE_CHECKING:
-    from dengine.client import _async, _commands, _tls, _urls  # noqa: F401
+    from dengine.client import _commands, _tasks, _tls, _urls  # noqa: F401
 
 later.import_on_use(globals())
 

@@ -21,7 +21,7 @@ SETTINGS = {"raft.read_consistency.default_policy": "LinearizableRead", "limits.
 @pytest.fixture(autouse=True)
 def _regardless_of_speed(monkeypatch):
     monkeypatch.setattr("dengine.client._tracing.is_active", lambda: False)
-    monkeypatch.setattr("dengine.client._async.FIRST_WAIT_S", 20)
+    monkeypatch.setattr("dengine.client._tasks.FIRST_WAIT_S", 20)
     monkeypatch.setattr(_groups, "SETTINGS_CACHE_S", 1000)
     monkeypatch.setattr(_groups, "PAUSE_CALLS", len(KEYS))
 
@@ -152,7 +152,7 @@ def test_cancellation_affects_one_get(node, victim):
 def test_timeout_affects_one_get(node, monkeypatch):
     async def main():
         async with busy_client(node.http) as client:
-            monkeypatch.setattr("dengine.client._async.FIRST_WAIT_S", 0.1)
+            monkeypatch.setattr("dengine.client._tasks.FIRST_WAIT_S", 0.1)
             client._latency.seconds = 0.0
             with paused(node.process.pid):
                 patient = client.read()

@@ -41,7 +41,7 @@ def open_files():
 
 def test_results_of_a_real_node_do_not_need_the_retry_loop(url, kind, monkeypatch):
     """Otherwise the clients would only be slower."""
-    monkeypatch.setattr("dengine.client._sync.FIRST_WAIT_S", 20)
+    monkeypatch.setattr("dengine.client._threads.FIRST_WAIT_S", 20)
     monkeypatch.setattr("dengine.client._async_wait.FIRST_WAIT_S", 20)
     with kind(url, 60) as client:
         client.delete("short")

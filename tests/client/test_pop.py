@@ -64,7 +64,7 @@ def test_value_that_cannot_be_recovered_is_an_error(url, monkeypatch):
     def compacted(_):
         raise errors.CompactedError("compacted", 1)
 
-    monkeypatch.setattr("dengine.client._sync.ClientWatch.__next__", compacted)
+    monkeypatch.setattr("dengine.client._threads.ClientWatch.__next__", compacted)
     with Client(url) as db, Client(url) as other:
         db.put("hits", "first")
         make_busy(db)

@@ -33,7 +33,7 @@ SETTINGS = {
 @pytest.fixture(autouse=True)
 def _regardless_of_speed(monkeypatch):
     monkeypatch.setattr("dengine.client._tracing.is_active", lambda: False)
-    monkeypatch.setattr("dengine.client._async.FIRST_WAIT_S", 20)
+    monkeypatch.setattr("dengine.client._tasks.FIRST_WAIT_S", 20)
     monkeypatch.setattr("dengine.client._groups.PAUSE_CALLS", len(KEYS))
 
 
@@ -309,7 +309,7 @@ def test_lost_group_is_retried_for_as_long_as_its_deadline_is_valid(peer, monkey
 def test_timeout_affects_one_put(node, monkeypatch):
     async def main():
         async with busy_writer(node.http) as client:
-            monkeypatch.setattr("dengine.client._async.FIRST_WAIT_S", 0.1)
+            monkeypatch.setattr("dengine.client._tasks.FIRST_WAIT_S", 0.1)
             client._latency.seconds = 0.0
             with paused(node.process.pid):
                 patient = write(client)
@@ -393,7 +393,7 @@ def test_puts_are_applied_once_while_leaders_are_frozen_and_killed(tmp_path, mon
             await write_and_check(client, cluster, disturb)
             assert client.groups() > 20
 
-    monkeypatch.setattr("dengine.client._async.FIRST_WAIT_S", 0.1)
+    monkeypatch.setattr("dengine.client._tasks.FIRST_WAIT_S", 0.1)
     with Cluster(tmp_path) as cluster, ExitStack() as stack:
         ports = ports_of(cluster)
         ports = ports[:3] if way == "direct" else [stack.enter_context(proxy(way, ports, tmp_path))]

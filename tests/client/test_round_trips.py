@@ -46,8 +46,8 @@ def network(monkeypatch):
     monkeypatch.setattr("dengine.client._base.BaseClient._network", network)
     monkeypatch.setattr("dengine.client._tracing.is_active", lambda: False)
     monkeypatch.setattr("dengine.client._retry_state.SILENCE_S", WAIT_S)
-    monkeypatch.setattr("dengine.client._async.FIRST_WAIT_S", WAIT_S)
-    monkeypatch.setattr("dengine.client._async.MAX_WAIT_S", WAIT_S)
+    monkeypatch.setattr("dengine.client._tasks.FIRST_WAIT_S", WAIT_S)
+    monkeypatch.setattr("dengine.client._tasks.MAX_WAIT_S", WAIT_S)
     return network
 
 

@@ -54,7 +54,7 @@ def test_fork_waits_for_a_load_before_it_takes_the_lock_of_logging(tmp_path):
         tmp_path,
         """
 import logging
-at_import("dengine.client._async", lambda: (reached.set(), resumed.wait()))
+at_import("dengine.client._tasks", lambda: (reached.set(), resumed.wait()))
 threading.Thread(target=lambda: dengine.AsyncClient).start()
 reached.wait()
 sys.setswitchinterval(5)

@@ -26,7 +26,7 @@ PROGRAM = textwrap.dedent("""
     from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
     from opentelemetry.sdk.trace import TracerProvider
     from opentelemetry.sdk.trace.export import BatchSpanProcessor
-    from dengine.client._async import AsyncClient
+    from dengine.client._tasks import AsyncClient
     from dengine.client import Client
     from dengine.errors import ConflictError
 
