@@ -33,7 +33,7 @@ DONE = "the command was done"  # begins the message of a FAILED outcome if only 
 ARGUMENTS = re.compile(r"^(the command [^\[]+/\d+) \[.*?\](?= failed| was refused)")
 
 # (result, True) or (exception, False). It is a plain tuple, as the compiled loop makes them too.
-Outcome = tuple[Any, bool]
+ResultOrError = tuple[Any, bool]
 Entry = tuple[int, bytes]  # a command's timestamp in ms, and its encoded outcome
 
 
@@ -101,7 +101,7 @@ class ResultCache:
             self.corrections.pop(oldest, None)
             self.size -= len(evicted)
 
-    def get(self, number: int) -> Outcome:
+    def get(self, number: int) -> ResultOrError:
         """Return (a command's result, True) or (its error, False)."""
         entry = self.entries.get(number) or next(
             (each[number] for each in self.awaited.copy().values() if number in each), None
@@ -147,7 +147,7 @@ def without_arguments(message: str) -> str:
     return ARGUMENTS.sub(r"\1", message)
 
 
-def for_caller(value: object, ok: bool, checked: bool = True) -> Outcome:
+def for_caller(value: object, ok: bool, checked: bool = True) -> ResultOrError:
     """Return (copy of the result, True), or (exception, False) if it failed or is unencodable."""
     if not ok:
         return value, False

@@ -33,7 +33,7 @@ from dengine._core.calls.machine_loop import (
 from dengine._core.calls.machines import build_command
 from dengine._machines.base import Machine
 from dengine._machines.command_results import (
-    Outcome,
+    ResultOrError,
     describe,
     for_caller,
     message_of,
@@ -130,7 +130,7 @@ class Runner(MachineSet):
         self.errors: dict[int, str] = {}  # the exception of each undecided command
         self.missing = 0  # the number of a command that the program lacks, or 0
         self.missing_key = b""  # and its key
-        self.held: deque[tuple[int, Outcome]] = deque()  # with their command numbers
+        self.held: deque[tuple[int, ResultOrError]] = deque()  # with their command numbers
         self.on_command: Callable[[bytes], None] | None = None  # called after each command
 
     def skim(self, machine_log: MachineLog) -> None:

@@ -17,7 +17,7 @@ from dengine._core.calls.machines import (
 )
 from dengine._core.node.status import report
 from dengine._machines.base import Machine
-from dengine._machines.command_results import Outcome, outcome_unknown, run_query
+from dengine._machines.command_results import ResultOrError, outcome_unknown, run_query
 from dengine._machines.runner import Runner
 from dengine._machines.state import log
 from dengine._machines.versions import key_of
@@ -40,7 +40,7 @@ class ThreadRunner:
         self.lock = RLock()  # reentrant, because a query may call others
         self.running_thread = 0  # ident of the thread that is running commands
         self.awaited = range(0)  # commands that have a caller; none during replay
-        self.results: dict[int, Outcome] = {}  # not yet collected by their callers
+        self.results: dict[int, ResultOrError] = {}  # not yet collected by their callers
         self.is_announced = False
 
     def attach(self, driver: Driver) -> None:
