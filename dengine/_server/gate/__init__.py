@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, TypeVar
 from weakref import WeakKeyDictionary
 
 from dengine._core.calls.pacing import SMALL_BYTES, TINY_BYTES, Queue
-from dengine._core.calls.writes import TxnResult, Write, txn_result
+from dengine._core.calls.writes import TxnResult, Write
 from dengine._core.http.access import UNRESTRICTED, Caller
 from dengine._core.store import txn
 from dengine._core.store.scan import Part, Scan
