@@ -38,8 +38,6 @@ SOURCES = {  # with further replacements, which are applied first
         r"import asyncio.*": "import time",
         r"asyncio\.sleep": "time.sleep",
         r"-> type\[M\]": "-> M",
-        r".* import AsyncLeaseBackend": "from dengine._api.mapping import DictOperations",
-        r"AsyncLeaseBackend": "DictOperations",
     },
     "_api/stores/_async.py": {},
     "_api/backend/_async.py": {
@@ -50,8 +48,6 @@ SOURCES = {  # with further replacements, which are applied first
         r"asyncio\.Lock, asyncio\.get_running_loop\(\)": "threading.Lock, None",
         r"asyncio\.sleep": "time.sleep",
         r"enter_async_context": "enter_context",
-        r"await (function\(.*\))": r"not_awaitable(\1)",
-        r"(?=    retrying,)": "    not_awaitable,\n",
     },
     "_embedded/backend/_async.py": {r"await resolve\((.*\))\)": r"\1"},
     "_shared/backend/_async.py": {"EngineCalls": "StoreCalls"},

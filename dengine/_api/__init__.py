@@ -2,7 +2,7 @@
 
 _async.py       AsyncDatabase: the signatures, docstrings and argument checks
 _sync.py        Database, which `make generate` derives from it
-mapping.py      the dict operations that only Database has
+base.py         the dict operations that only Database has; async_base.py is its counterpart
 backend/        the primitives that each class supplies, on which everything here is written
 interfaces.py   the public base classes of ranges, watches and batches
 

@@ -14,8 +14,8 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
 import dengine
+from dengine._api.async_base import AsyncDatabaseBase
 from dengine._api.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch, MachineProxy
-from dengine._api.leases.tasks import AsyncLeaseBackend
 from dengine._model.arguments import (
     MAX_KEYS,
     NO_DEFAULT,
@@ -57,7 +57,7 @@ M = TypeVar("M", bound="Machine")
 
 
 @public
-class AsyncDatabase(Sealed, AsyncLeaseBackend):
+class AsyncDatabase(Sealed, AsyncDatabaseBase):
     """What `connect_async` returns: the methods common to `Engine` and `AsyncClient`.
 
     Use it in annotations. Keys and values may be bytes or str (encoded as UTF-8), and are returned

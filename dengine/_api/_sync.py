@@ -10,8 +10,8 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
 import dengine
+from dengine._api.base import DatabaseBase
 from dengine._api.interfaces import Batch, MachineProxy, RangeIterator, Watch
-from dengine._api.mapping import DictOperations
 from dengine._model.arguments import (
     MAX_KEYS,
     NO_DEFAULT,
@@ -53,7 +53,7 @@ M = TypeVar("M", bound="Machine")
 
 
 @public
-class Database(Sealed, DictOperations):
+class Database(Sealed, DatabaseBase):
     """What `connect` returns: the methods common to `Store` and `Client`.
 
     Use it in annotations. Keys and values may be bytes or str (encoded as UTF-8), and are returned

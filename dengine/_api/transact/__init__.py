@@ -162,9 +162,25 @@ class Writes:
 class AsyncTransactionBase(Writes, AsyncRanges):
     """The base class of AsyncTransaction."""
 
+    @staticmethod
+    def _checked(result: Awaitable[T]) -> Awaitable[T]:
+        """Awaiting what the function has returned is check enough."""
+        return result
+
 
 class TransactionBase(Writes, Ranges):
     """The operators that only Transaction has."""
+
+    @staticmethod
+    def _checked(result: T) -> T:
+        """Return what the transaction's function has returned, unless that function is async."""
+        if result is not None and isinstance(result, Awaitable):
+            if hasattr(result, "close"):
+                result.close()
+            raise RequestError(
+                "the function is async, but this transact is blocking; pass a plain function"
+            )
+        return result
 
     if TYPE_CHECKING:
 
@@ -230,14 +246,3 @@ def key_lock(name: object, new_lock: Callable[[], T]) -> T:
     """Return this process's lock of that name. It exists for as long as a caller keeps it."""
     lock: T = _key_locks.setdefault(name, new_lock())
     return lock
-
-
-def not_awaitable(result: T) -> T:
-    """Return the result of a blocking transaction's function, unless that function is async."""
-    if result is not None and isinstance(result, Awaitable):
-        if hasattr(result, "close"):
-            result.close()
-        raise RequestError(
-            "the function is async, but this transact is blocking; pass a plain function"
-        )
-    return result

@@ -236,7 +236,8 @@ async def run_async(
             record = Record()
             reader, one_revision = await begin()
             try:
-                record.result = await function(AsyncTransaction(retries.backend, reader, record))
+                returned = function(AsyncTransaction(retries.backend, reader, record))
+                record.result = await AsyncTransaction._checked(returned)
             except Exception as error:
                 pass_interrupt(error)
                 record.error = error

@@ -14,7 +14,6 @@ from dengine._api.transact import (
     Retries,
     Rows,
     TransactionBase,
-    not_awaitable,
     retrying,
 )
 from dengine._api.transact.record import Read, Record, RevisionGoneError, Values
@@ -238,9 +237,8 @@ def run(
             record = Record()
             reader, one_revision = begin()
             try:
-                record.result = not_awaitable(
-                    function(Transaction(retries.backend, reader, record))
-                )
+                returned = function(Transaction(retries.backend, reader, record))
+                record.result = Transaction._checked(returned)
             except Exception as error:
                 pass_interrupt(error)
                 record.error = error

@@ -1,4 +1,4 @@
-"""The dict operations that only the blocking classes have."""
+"""The base class of Database, with the dict operations that only the blocking classes have."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ else:  # which adds only types
 POPITEM_TURN_S = 1.0  # the longest wait for another thread, whose request may be stuck
 
 
-class DictOperations(LeaseBackend):
-    """The base class of Database. A Store has compiled operators."""
+class DatabaseBase(LeaseBackend):
+    """A Store has compiled operators."""
 
     # It has at most one, since `setdefault` is atomic.
     _renewers: dict[None, dengine._api.leases.threads.Renewer]
