@@ -31,11 +31,11 @@ COMMANDS = {"quick": "make bench-quick", "all": "make bench", "peers": "make ben
 # Those with large stores come last: freeing their memory can stall a virtual machine's fsyncs.
 PROGRAMS = {
     "calls": ("--seconds 0.005", "--seconds 0.1"),
-    "cluster": ("--rounds 1 --seconds 0.2 --tail-seconds 0.2 --keys 1000", "--rounds 3"),
+    "leader": ("--rounds 1 --seconds 0.2 --tail-seconds 0.2 --keys 1000", "--rounds 3"),
     "events": ("--rounds 1 --seconds 0.3", "--rounds 3"),
     "failover": ("--rounds 1", "--rounds 3"),
-    "embedded": ("--rounds 1 --seconds 0.2 --keys 1000", "--rounds 3"),
-    "store": ("--rounds 1 --seconds 0.03 --keys 300 --new-keys 10000", "--rounds 3"),
+    "engines": ("--rounds 1 --seconds 0.2 --keys 1000", "--rounds 3"),
+    "threads": ("--rounds 1 --seconds 0.03 --keys 300 --new-keys 10000", "--rounds 3"),
     "tls": ("--rounds 1 --seconds 0.1 --keys 1000", "--rounds 3 --seconds 0.5"),
     "distance": ("--rounds 1 --seconds 0.02", "--rounds 3"),
     "processes": ("--rounds 1 --seconds 0.03 --keys 300", "--rounds 3"),
@@ -45,21 +45,24 @@ PROGRAMS = {
     ),
     "replicated": ("--rounds 1 --seconds 0.2 --tail-seconds 0.2 --keys 1000", "--rounds 3"),
     "startup": ("--rounds 1", "--rounds 5"),
-    "local": ("--rounds 1 --seconds 0.01 --keys 2000", "--rounds 7 --seconds 0.04 --keys 100000"),
+    "everyday": (
+        "--rounds 1 --seconds 0.01 --keys 2000",
+        "--rounds 7 --seconds 0.04 --keys 100000",
+    ),
     "scans": ("--rounds 1 --seconds 0.02 --keys 2000", "--rounds 7 --seconds 0.05 --keys 100000"),
     "tasks": ("--rounds 1 --seconds 0.02 --keys 20", "--rounds 5 --seconds 0.15"),
     "writes": ("--rounds 1 --seconds 0.02 --keys 200", "--rounds 5 --seconds 0.15"),
-    "remote": ("--rounds 1 --seconds 0.02 --keys 2000", "--rounds 7 --seconds 0.07 --keys 100000"),
+    "client": ("--rounds 1 --seconds 0.02 --keys 2000", "--rounds 7 --seconds 0.07 --keys 100000"),
     "catalogue": ("--rounds 1 --records 100", "--rounds 3 --records 10000"),
     "memory": ("--rounds 1 --keys 1000", "--rounds 1"),
     "readers": ("--rounds 1 --seconds 0.02 --store-mb 1", "--rounds 3"),
     "opening": ("--rounds 1 --keys 2000", "--rounds 3"),
 }
-PUBLISHED_PARTS = {"proxied": "--only DiskFirst", "store": "--strategy DiskFirst"}
+PUBLISHED_PARTS = {"proxied": "--only DiskFirst", "threads": "--strategy DiskFirst"}
 # What each mode runs unless --only is given.
 DEFAULTS = {
     "quick": set(PROGRAMS),
-    "all": {"calls", "proxied", "local", "scans", "tasks", "writes", "remote"},
+    "all": {"calls", "proxied", "everyday", "scans", "tasks", "writes", "client"},
     "peers": set(PROGRAMS) - {"calls", "tls"},  # these two have no published row
 }
 # These have no row in the published table, and run only if --only names them.
@@ -69,7 +72,7 @@ DIAGNOSTICS = {
         "--rounds 3 --results 3000000",
     ),
 }
-ALIASES = {"http": ["cluster"], "machines": ["embedded"], "peers": ["cluster", "embedded"]}
+ALIASES = {"http": ["leader"], "machines": ["engines"], "peers": ["leader", "engines"]}
 
 
 def select(mode: str, only: Sequence[str]) -> dict[str, list[str]]:
@@ -88,6 +91,14 @@ def select(mode: str, only: Sequence[str]) -> dict[str, list[str]]:
     }
 
 
+def module_of(name: str) -> str:
+    """Return the module of a program. Its name is unique among the groups."""
+    for group in "local", "cluster":
+        if (ROOT / "benchmarks" / group / f"{name}.py").exists():
+            return f"benchmarks.{group}.{name}"
+    return f"benchmarks.{name}"
+
+
 def execute(run: Run, programs: dict[str, list[str]], parent: Path | None) -> list[str]:
     """Run each program in a new process, add its results to `run`, and return those that failed."""
     failed = []
@@ -97,7 +108,7 @@ def execute(run: Run, programs: dict[str, list[str]], parent: Path | None) -> li
             command = [
                 sys.executable,
                 "-m",
-                f"benchmarks.{name}",
+                module_of(name),
                 *arguments,
                 "--json",
                 output.name,

@@ -16,12 +16,12 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+from benchmarks.cluster.writes import SYNC
 from benchmarks.harness import files, program
 from benchmarks.harness.load import HOST
 from benchmarks.harness.servers import Dengine
 from benchmarks.rivals import etcd, redis, stores
 from benchmarks.rivals.names import REDIS_PY, SQLITE
-from benchmarks.writes import SYNC
 
 KINDS = "open", "connect", "cluster"
 Round = Callable[[], dict[str, float]]  # returns the seconds per record of each step

@@ -24,11 +24,11 @@ from typing import Any, NamedTuple
 import uvloop
 
 import dengine
+from benchmarks.cluster.proxied import trust
 from benchmarks.harness import program
 from benchmarks.harness.engine_node import Table
 from benchmarks.harness.load import HOST
 from benchmarks.harness.servers import Dengine
-from benchmarks.proxied import trust
 from benchmarks.report.figures import amount
 from benchmarks.sweep import features, timers
 from benchmarks.sweep.timers import Cell

@@ -6,8 +6,8 @@ from collections.abc import Callable, Generator, Iterable
 from typing import Any, NamedTuple
 
 import dengine
+from benchmarks.cluster.proxied import post
 from benchmarks.harness.load import HOST
-from benchmarks.proxied import post
 
 WIDTH = 10
 KEYS = [f"w/{n}" for n in range(WIDTH)]

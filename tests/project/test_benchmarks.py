@@ -13,15 +13,15 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from benchmarks import page, proxied
-from benchmarks.__main__ import missing_servers, select
+from benchmarks.__main__ import missing_servers, module_of, select
+from benchmarks.cluster import proxied
 from benchmarks.harness import servers
 from benchmarks.harness.arrivals import drive_at
 from benchmarks.harness.load import Connection, drive, skewed
 from benchmarks.harness.program import in_turns
 from benchmarks.harness.sample import Sample
 from benchmarks.harness.servers import Dengine
-from benchmarks.report import tables
+from benchmarks.report import page, tables
 from benchmarks.report.figures import Figure, Row, Run, Unit
 from benchmarks.report.sections import (
     CATALOGUE_ON_DIRECTORY,
@@ -171,9 +171,9 @@ def test_a_ratio_whose_interval_includes_1_is_a_tie() -> None:
     ("name", "prefix"),
     [
         ("proxied", "Nginx,"),
-        ("remote", "Client:"),
+        ("client", "Client:"),
         ("catalogue", "catalogue,"),
-        ("local", ("connect:", "open:")),
+        ("everyday", ("connect:", "open:")),
         ("readers", "readers:"),
         ("scans", "scans:"),
         ("tasks", "tasks: get"),
@@ -183,7 +183,7 @@ def test_a_ratio_whose_interval_includes_1_is_a_tie() -> None:
 def test_the_programs_of_make_bench_measure_their_figures(tmp_path: Path, name, prefix) -> None:
     arguments = *select("quick", [name])[name], "--json", tmp_path / "json"
     subprocess.run(
-        [sys.executable, "-m", f"benchmarks.{name}", *arguments], cwd=ROOT, check=True, timeout=120
+        [sys.executable, "-m", module_of(name), *arguments], cwd=ROOT, check=True, timeout=120
     )
     results = json.loads((tmp_path / "json").read_text())["measurements"]
     figures = [*FIGURES, *(figure for each in SEPARATE for figure in each.figures.values())]

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 import dengine
-from benchmarks.hit_rates import WORKLOADS, hit_rates
+from benchmarks.local.hit_rates import WORKLOADS, hit_rates
 from dengine._machines import serialization
 from dengine.cache import _entries
 from dengine.contrib._cache import FrameworkCache

@@ -1,7 +1,7 @@
 """Publishes a run: the tables in docs/benchmarks.md, the chart, and the figures in README.md.
 
     make bench-peers
-    python -m benchmarks.page
+    python -m benchmarks.report.page
 
 The measurements are kept in benchmarks/published.json.
 

@@ -1,6 +1,6 @@
 """The time and memory of `--at`, `history` and `undo` on a closed directory.
 
-    python -m benchmarks.past [KEYS ...]
+    python -m benchmarks.local.past [KEYS ...]
 
 The store has a snapshot of KEYS values of 100 bytes, and a log that overwrites each once, in
 batches of 1,000. `single` has a tenth of those writes as single puts instead. Each command is a
@@ -24,7 +24,7 @@ BATCH = 1000
 OPEN = "import sys, dengine; dengine.open(sys.argv[1], readonly=True, at=eval(sys.argv[2])).close()"
 WAIT = "import sys, dengine; dengine.open(sys.argv[1], lock_timeout=120).close()"  # for undo's node
 # Ends without a clean close, which might write a snapshot that `open` would load instead.
-FILL = "import os, sys; from benchmarks.past import fill; fill(*sys.argv[1:]); os._exit(0)"
+FILL = "import os, sys; from benchmarks.local.past import fill; fill(*sys.argv[1:]); os._exit(0)"
 
 
 def fill(directory: str, keys: str, batch: str) -> None:

@@ -19,7 +19,7 @@ from benchmarks.harness import program
 from benchmarks.harness.load import HOST
 from benchmarks.harness.pool import AsyncCalls
 from benchmarks.harness.servers import Dengine
-from benchmarks.processes import open_async_client
+from benchmarks.local.processes import open_async_client
 from benchmarks.rivals import redis
 from benchmarks.rivals.names import GLIDE, REDIS_PY
 

@@ -18,7 +18,7 @@ import aetcd
 import uvloop
 
 import dengine
-from benchmarks.events import BLANK, SETTLE_S, STAMP, Watcher
+from benchmarks.cluster.events import BLANK, SETTLE_S, STAMP, Watcher
 from benchmarks.harness import program, servers
 from benchmarks.harness.load import HOST, drive
 

@@ -1,6 +1,6 @@
 """What a refused command and closing a store cost, by the size of a state machine's state.
 
-    python -m benchmarks.undo
+    python -m benchmarks.local.refusals
 
 The state is a dict of short strings. The store uses MemFirst, so that no fsync hides the cost.
 """

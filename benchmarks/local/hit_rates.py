@@ -1,6 +1,6 @@
 """The hit rate of a full cache beside that of a true LRU cache of the same size.
 
-    python -m benchmarks.hit_rates
+    python -m benchmarks.local.hit_rates
 
 Keys follow Zipf's law, a miss sets its key, and a twentieth of the keys fit. Requests are spread
 over several handles of a shared store, which know as little of each other as processes do. The

@@ -49,7 +49,7 @@ PROBE_S = 300.0
 ATTACH = """
 import sys, time
 import dengine
-dengine.preload()    # imports are not timed here, but in benchmarks.startup
+dengine.preload()    # imports are not timed here, but in benchmarks.local.startup
 started = time.perf_counter()
 with dengine.open(sys.argv[1], strategy="MemFirst", shared=True) as store:
     store[b"0"]
