@@ -149,7 +149,7 @@ torture: $(BUILT_TESTS) $(INSTALLED) ## simulate power cuts, kill -9, damaged fi
 operations: $(BUILT_TESTS) $(INSTALLED) ## test failover, bursts, steady load, sick nodes, membership changes and operators' mistakes
 	$(RUN) -m tests.campaigns.operations.once
 	$(RUN) -m tests.campaigns.operations.once --nginx
-	$(RUN) -m tests.shared.campaign
+	$(RUN) -m tests.campaigns.shared_store
 	$(RUN) -m tests.shared.readers
 	$(RUN) -m tests.shared.readers --cluster --faults 60
 	$(RUN) -m tests.shared.fuzzer

@@ -377,7 +377,7 @@ REAL_TIME = (
     "campaigns/torture/",
     "campaigns/histories/history_client",
     "http/paused",
-    "shared/campaign",
+    "campaigns/shared_store",
     "shared/readers",
     "campaigns/threads/switches",
     "campaigns/threads/programs",

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from tests.campaigns.histories.history import Operation
-from tests.shared.campaign import COUNTER, violations
+from tests.campaigns.shared_store import COUNTER, violations
 from tests.support.processes import child
 
 pytestmark = pytest.mark.long

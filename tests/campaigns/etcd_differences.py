@@ -1,9 +1,9 @@
 """Compare the gateway with a real etcd on any number of random requests.
 
-    python -m tests.etcd.campaign --operations 100000
-    python -m tests.etcd.campaign --from 17 --operations 1 --shrink     minimize one seed
-    python -m tests.etcd.campaign --grpc                                gRPC instead of JSON
-    python -m tests.etcd.campaign --itself                              etcd against etcd
+    python -m tests.campaigns.etcd_differences --operations 100000
+    python -m tests.campaigns.etcd_differences --from 17 --operations 1 --shrink     minimize one seed
+    python -m tests.campaigns.etcd_differences --grpc                                gRPC instead of JSON
+    python -m tests.campaigns.etcd_differences --itself                              etcd against etcd
 
 The requests are divided into runs. Each run has its own seed, starts with two empty stores and ends
 with a round of watches. The campaign stops at the first difference and exits with status 1.
@@ -55,7 +55,7 @@ def shortest(
 
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="python -m tests.etcd.campaign",
+        prog="python -m tests.campaigns.etcd_differences",
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )

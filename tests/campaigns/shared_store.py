@@ -1,6 +1,6 @@
 """Checks a shared store while its users and its node are killed and paused.
 
-    python -m tests.shared.campaign [--faults 200] [--seed 1] [--strategy MemFirst]
+    python -m tests.campaigns.shared_store [--faults 200] [--seed 1] [--strategy MemFirst]
 
 Eight processes, half of them with an Engine and several tasks, put, compare-and-swap, add and read
 a few keys. No call may fail, so only a killed process leaves an operation with an unknown outcome.
