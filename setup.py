@@ -96,8 +96,9 @@ COLD = set(
     base/kernel calls/history calls/leases calls/machines calls/tokens calls/watch
     disk/budget disk/hard_state disk/mark disk/preallocation disk/recovery http/access http/body
     http/headers inspect/reader node/audit node/change node/control node/membership node/open
-    node/renewals node/restore node/snapshots node/status raft/members snapshot/checkpoint
-    snapshot/file snapshot/leases snapshot/metadata snapshot/transfer store/numbers store/tokens
+    node/renewals node/restore node/snapshots node/space node/status raft/members
+    snapshot/checkpoint snapshot/file snapshot/leases snapshot/metadata snapshot/transfer
+    store/numbers store/tokens
 """.split()  # noqa: SIM905
 )
 # Cython's support code is compiled once, into this module, instead of into every module.

@@ -1,7 +1,7 @@
 # The components of one node and their shared state: the members and the peer connections.
 #
 # The only logic here is whether the node can serve, and which reads can be served from its memory.
-# Requests, Membership and Snapshots operate on the components, and the Driver calls them.
+# Requests, Membership, Snapshots and Space operate on the components, and the Driver calls them.
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS, Io
@@ -21,6 +21,9 @@ from dengine._core.store.results cimport Results
 from dengine._core.store.state cimport ReplicatedState
 from dengine._core.store.watchers cimport Watchers
 from dengine._core.store.writes cimport Writes
+
+cdef enum:
+    MAX_WARNINGS = 100          # maximum unread warnings
 
 ctypedef struct Contact:        # a peer's connection state and handshake fields, by slot
     bint up
@@ -72,11 +75,6 @@ cdef class Core:
     cdef uint64_t target                    # the commit index that a leader had at target_us
     cdef uint64_t target_us
     cdef uint32_t live_version              # LIVE_VERSION, unless a test imitates an old cluster
-    # For a follower with a full disk: the leader's commit index, the time since which it has been
-    # stuck below the leader's last index, and the size of the entries most recently dropped.
-    cdef uint64_t stalled_commit
-    cdef uint64_t stalled_us
-    cdef size_t dropped_bytes
     cdef readonly list warnings             # to be logged, such as truncations at startup
 
     # Set `unavailable`. Return whether the node has just become unavailable.

@@ -12,6 +12,7 @@ from dengine._core.node.core cimport Core
 from dengine._core.node.membership cimport Membership
 from dengine._core.node.requests cimport Requests
 from dengine._core.node.snapshots cimport Snapshots
+from dengine._core.node.space cimport Space
 from dengine._core.raft.messages cimport Message
 from dengine._core.store.machine_log cimport MachineLog
 
@@ -33,6 +34,7 @@ cdef class Driver:
     cdef readonly Requests requests
     cdef readonly Membership membership
     cdef readonly Snapshots snapshots
+    cdef Space space
     cdef uint64_t last_us                   # when the previous step ended
     cdef uint64_t began_us                  # when it began
     cdef uint64_t tick_due_us               # single-node cluster only; others tick in every step
@@ -43,8 +45,6 @@ cdef class Driver:
     cdef uint64_t awaited_index
     cdef uint64_t awaited_us
     cdef uint64_t lag_us
-    cdef uint64_t full_us                   # when the disk last became full
-    cdef bint full_reported                 # the full disk has been logged
     cdef readonly bint in_step
     cdef bint scheduled
     cdef int skip_ticks                     # steps without a tick after a pause, to read input
@@ -100,12 +100,10 @@ cdef class Driver:
     cdef int count_durable(self, uint64_t now_us) except -1
     cdef int tick(self, uint64_t now_us) except -1
     cdef bint is_stalled(self, uint64_t now_us, uint64_t since_us) noexcept
-    cdef int check_disk_space(self, uint64_t now_us) except -1
     cdef int stop(self, object error) except -1
     # Stop because the node `witness` knows a later state of this directory, and refuse all starts.
     cpdef int stop_outdated(self, uint64_t witness) except -1
     cdef int record_disk_failure(self) except -1
-    cdef int retract(self) except -1
     cdef int check_role(self) except -1
     cdef bint ready(self, uint64_t now_us) except -1
     cdef int begin_term(self) except -1

@@ -1,17 +1,15 @@
 """The node's main loop. See driver.pxd; incoming frames are handled in inbound.pyx."""
 cimport cython
-from libc.errno cimport EIO, EMFILE, ENFILE, ENOMEM
-from libc.stdint cimport UINT64_MAX, int64_t
+from libc.errno cimport EIO
+from libc.stdint cimport int64_t
 from libc.stdlib cimport malloc
-from libc.string cimport strerror
 
 from os import fsdecode
 
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.base.histogram cimport count_instant, count as count_time
 from dengine._core.base.interfaces cimport (DISK_FIRST, JOB_META, JOB_READ, JOB_WRITE, JOB_ZEROS,
-                                            NO_SPACE, PAGE, SPACE_AMPLE, SPACE_NONE, SPACE_RESERVE,
-                                            STOPPED, DiskSpace, Link, likely, unlikely)
+                                            PAGE, SPACE_AMPLE, STOPPED, Link, likely, unlikely)
 from dengine._core.base.invariant cimport invariant
 from dengine._core.base.native cimport (PyGC_Disable, PyGC_Enable, PyThread_get_thread_ident,
                                         load_acquire, store_release)
@@ -19,11 +17,12 @@ from dengine._core.base.stopwatch cimport start_stopwatch, stop_stopwatch
 from dengine._core.disk.budget cimport is_due
 from dengine._core.disk.hard_state cimport MetaSlot
 from dengine._core.disk.jobs cimport ENOTRECOVERABLE, fail
-from dengine._core.disk.preallocation cimport FULL_RETRY_US, is_shortage
+from dengine._core.disk.preallocation cimport is_shortage
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, ENTRY_SWITCH5,
                                         Record, records_check)
 from dengine._core.disk.segments cimport count_read_ahead
 from dengine._core.disk.worker cimport has_finished_job
+from dengine._core.node.core cimport MAX_WARNINGS
 from dengine._core.node.queue cimport push
 from dengine._core.node.snapshots cimport live_bytes
 from dengine._core.raft.members cimport ConfigEntry, encode_members
@@ -45,7 +44,6 @@ cdef enum:
     PIECES = 8                  # maximum borrowed buffers in one append frame
     APPLY_RUN = 64 << 10        # bytes of records applied between clock checks
     FIRST_SWITCH_INDEX = 3      # in a new cluster, after its configuration and first no-op
-    MAX_WARNINGS = 100          # maximum unread warnings
     MAX_STALL = 8               # election timeouts; a leader then steps down in any case
     MAX_LAG = 3                 # election timeouts; followers that took longer were probably away
     SKIP_TICKS = 2              # two, as the next step may run before the loop reads its sockets
@@ -59,9 +57,10 @@ cdef object STOPPING = InvariantError("the node is stopping after an error; see 
 cdef class Driver:
     def __cinit__(self):
         self.core = Core()
-        self.requests = Requests(self.core)
         self.membership = Membership(self.core)
         self.snapshots = Snapshots(self.core, self.membership)
+        self.space = Space(self.core, self.snapshots)
+        self.requests = Requests(self.core, self.space)
 
     cdef int submit(self, Waiter waiter) except -1:
         if (likely(self.audit is None) or waiter.command is None
@@ -202,7 +201,7 @@ cdef class Driver:
         cdef uint64_t written = core.log.bytes_written
         if core.checkpoint.due(core.state.applied, core.log.last, written, now_us):
             self.snapshots.begin_snapshot()
-        elif is_due(core.prealloc.budget, written, now_us) and self.snapshots.needs_space(now_us):
+        elif is_due(core.prealloc.budget, written, now_us) and self.space.needs_space(now_us):
             core.checkpoint.needs_space = True
             self.snapshots.begin_snapshot()
             core.checkpoint.needs_space = False     # if it has not begun, a backup may come next
@@ -363,12 +362,7 @@ cdef class Driver:
             raise core.checkpoint.writer.violation
         core.checkpoint.end(now_us)
         core.memory.trim_due_us = 0             # the values that only it kept are free now
-        core.prealloc.budget.refresh()
-        if core.prealloc.has_full_disk() or not core.prealloc.budget.fits_two_snapshots(
-                self.snapshots.next_snapshot(), self.snapshots.segment_size()):
-            core.checkpoint.keep_newest_only()
-            core.checkpoint.retry_us = min(core.checkpoint.retry_us, now_us + FULL_RETRY_US // 4)
-        self.snapshots.needs_space(now_us)      # reserve space for the next snapshot
+        self.space.after_snapshot(now_us)
         return self.snapshots.skip_to_snapshot(0)
 
     @cython.final
@@ -392,10 +386,10 @@ cdef class Driver:
         elif core.raft.role == LEADER:
             self.tick_due_us = now_us + TICK_US
         if unlikely(core.prealloc.full or core.raft.disk_space != SPACE_AMPLE):
-            self.check_disk_space(now_us)
+            self.space.check_disk_space(self.requests.renewals.waiting != 0, now_us)
         core.raft.tick(now_us)
         if unlikely(core.raft.full_slots) and core.raft.role == LEADER:
-            self.snapshots.help_full_followers(now_us)
+            self.space.help_full_followers(now_us)
         self.requests.advance_clock(now_us)
         return self.requests.expire(now_us)
 
@@ -423,41 +417,6 @@ cdef class Driver:
         self.lag_us = min(max(self.lag_us, now_us - self.awaited_us), MAX_LAG * timeout_us)
         return (now_us > since_us + timeout_us + 2 * self.lag_us
                 and now_us < self.awaited_us + timeout_us and stored != 0)
-
-    cdef int check_disk_space(self, uint64_t now_us) except -1:
-        """Update Raft and the warnings when the disk is full or has just recovered."""
-        cdef Core core = self.core
-        cdef DiskSpace disk_space = core.log.update_disk_space()
-        if disk_space != SPACE_AMPLE and core.raft.disk_space == SPACE_AMPLE:
-            core.prealloc.full_count += 1
-            self.full_us = now_us
-            if core.prealloc.has_full_disk():       # not for a lack of descriptors
-                core.checkpoint.keep_newest_only()
-            core.prealloc.budget.due_us = 0         # a snapshot may free space
-            core.checkpoint.retry_us = 0            # even if the last one failed
-        if disk_space == SPACE_NONE and core.single_node:
-            self.retract()
-        # Delay the warning, because a snapshot may free space in a moment.
-        if self.full_reported != core.prealloc.full and len(core.warnings) < MAX_WARNINGS and (
-                not core.prealloc.full or now_us > self.full_us + FULL_RETRY_US):
-            self.full_reported = core.prealloc.full
-            core.warnings.append(f"{fsdecode(core.prealloc.directory)}: {space_report(core)}")
-        if core.single_node and disk_space > SPACE_RESERVE:     # it must stay leader regardless
-            disk_space = SPACE_RESERVE
-        return core.raft.set_disk_space(disk_space)
-
-    cdef int retract(self) except -1:
-        """Refuse the writes that a single node appended but could not write to its full disk.
-
-        No other node has seen their entries, so they can be withdrawn.
-        """
-        cdef Core core = self.core
-        if (core.raft.role != LEADER or core.writes.id or self.requests.renewals.waiting
-                or core.state.applied != core.log.written or not core.flusher.is_drained()
-                or not core.log.retract()):
-            return 0
-        core.raft.retract(core.log.last)
-        return core.writes.expire(UINT64_MAX, NO_SPACE, core.results)
 
     cdef int stop(self, object error) except -1:
         """Stop the node after a fatal error. The process keeps running."""
@@ -825,17 +784,6 @@ cdef int queue_messages(Driver driver) except -1:
         if (m.kind != MSG_VOTE and m.kind != MSG_TIMEOUT_NOW) or driver.membership.counts(slot):
             (<Outbox>core.boxes[slot]).message(m)
     return 0
-
-
-cdef str space_report(Core core):
-    if core.prealloc.has_full_disk():
-        return (f"disk is full ({strerror(core.prealloc.full_errno).decode()}); the log is using "
-                "its reserve, and writes are refused unless a majority has free space; free some "
-                "space (no restart needed)")
-    if core.prealloc.full:
-        return f"this node takes no new data because {core.prealloc.shortage()}"
-    return ("this node takes new data again" if core.prealloc.full_errno in (EMFILE, ENFILE, ENOMEM)
-            else "disk space is available again")
 
 
 cdef inline bint log_is_unrecorded(Driver driver) noexcept:

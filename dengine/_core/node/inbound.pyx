@@ -8,16 +8,17 @@ from libc.stdint cimport uint32_t
 from libc.string cimport memcpy
 
 from dengine._core.base.fields cimport Reader, padded, read_from, take_bytes, take_u32, take_u64
-from dengine._core.base.interfaces cimport (KEYS_FULL, NO_SPACE, OK, PAGE, RECORD_HEADER, Waiter,
-                                            unlikely)
+from dengine._core.base.interfaces cimport KEYS_FULL, NO_SPACE, OK, PAGE, RECORD_HEADER, unlikely
 from dengine._core.base.invariant cimport invariant
 from dengine._core.disk.hard_state cimport START_GAP, Start
 from dengine._core.disk.log cimport SMALL, space_for
 from dengine._core.disk.record cimport ENTRY_CONFIG, Record, record_check
 from dengine._core.node.core cimport Contact, Core
-from dengine._core.node.queue cimport oldest
+from dengine._core.node.queue cimport WAITING
 from dengine._core.node.reads cimport TICKET_BITS
-from dengine._core.node.requests cimport RETRY_DELAY_US, WAITING, has_piled_up, is_delete
+from dengine._core.node.requests cimport RETRY_DELAY_US, has_piled_up
+from dengine._core.node.space cimport (check_space_for_deletes, drop_if_full, fits_budget,
+                                       has_space_for, is_lasting, refusal)
 from dengine._core.raft.members cimport VOTER, ConfigEntry
 from dengine._core.raft.messages cimport DIVERGED, LEADER, REJECTED, RUNS, TERM_MAX, Message, Run
 from dengine._core.raft.progress cimport SNAPSHOT
@@ -323,7 +324,7 @@ cdef object on_append(Driver driver, int slot, const Frame *f, uint64_t now):
     if m.term >= core.raft.term:
         core.leader_incarnation = core.contacts[slot].incarnation
         driver.requests.deadlines.on_append(m.term, core.contacts[slot].number, m.commit)
-        drop_if_full(driver, &m, size, now)
+        drop_if_full(core, driver.space, &driver.requests.backlog, &m, size, now)
     core.raft.step(&m, now)
     append_accepted(driver, records, &m)
     return None
@@ -333,61 +334,6 @@ cdef bint is_second_leader(Core core, const Message *m) noexcept:
     """Return whether this node already follows another leader in the term of an append."""
     return (m.term == core.raft.term and core.raft.role != LEADER
             and core.raft.leader != 0 and core.raft.leader != m.peer)
-
-
-cdef int drop_if_full(Driver driver, Message *m, size_t size, uint64_t now) except -1:
-    """Turn an append into a heartbeat if its entries do not fit on the full disk."""
-    cdef Core core = driver.core
-    cdef bint needed = unlikely(core.prealloc.full) and (
-        is_commit_blocked(core, m, now) or is_delete_blocked(driver, size or core.dropped_bytes))
-    cdef bint cut = core.raft.conflicts(m)
-    if needed and core.raft.dropping and core.prealloc.budget.free > 2 * SMALL + core.dropped_bytes:
-        core.raft.dropping = False              # the leader will resend them
-    if m.count == 0 or not (cut or m.index + m.count > core.raft.last):
-        return 0
-    if not core.log.can_append(size, cut) and not (
-            needed and core.log.can_append_urgent(size, cut)):
-        core.raft.dropping = True
-        core.dropped_bytes = size
-        core.stalled_us = now if needed else core.stalled_us
-        m.count = 0
-        m.run_count = 0
-    return 0
-
-
-cdef bint is_commit_blocked(Core core, const Message *m, uint64_t now) noexcept:
-    """Return whether the leader has been waiting for a quorum for too long.
-
-    No delete can commit before the pending entries do, so a full follower then accepts them for as
-    long as its file system allows.
-    """
-    if m.commit >= m.last or m.commit != core.stalled_commit or core.stalled_us == 0:
-        core.stalled_commit = m.commit
-        core.stalled_us = now if m.commit < m.last else 0
-        return False
-    return now > core.stalled_us + 2 * core.raft.opt.heartbeat_us
-
-
-cdef bint is_delete_blocked(Driver driver, size_t size) except -1:
-    """Return whether a full follower should accept `size` bytes to reach a delete of its own.
-
-    It responds to a delete by applying it, which needs all earlier entries. They may take half of
-    the next snapshot's space. The rest is kept for a snapshot from the leader, in case they are too
-    many.
-    """
-    cdef Core core = driver.core
-    cdef uint64_t sequence
-    cdef PyObject *waiter
-    if core.checkpoint.writer is not None or not core.background.idle():
-        return False                            # space is about to be freed
-    if core.prealloc.budget.free < size + driver.snapshots.next_snapshot() // 2:
-        return False
-    for sequence in range(core.writes.floor, core.writes.next):
-        waiter = core.writes.waiting(sequence)
-        if waiter != NULL and is_delete(<Waiter>waiter):
-            return True
-    # After a restart, writes stay in the backlog until the session's registration is applied.
-    return driver.requests.backlog.count != 0 and is_delete(oldest(&driver.requests.backlog))
 
 
 cdef int append_accepted(Driver driver, const char *records, const Message *m) except -1:
@@ -443,17 +389,17 @@ cdef object on_forward(Driver driver, int slot, const Frame *f, uint64_t now):
             return f"session registration for a different node ({c.node})"
         total += padded(RECORD_HEADER + size)
         deletes = deletes and only_deletes(command, size, True)
-        is_keyed = is_keyed or (has_key(command) and driver.requests.has_space_for(command, size))
+        is_keyed = is_keyed or (has_key(command) and has_space_for(core, command, size))
     if r.bad or r.at != r.end:
         return "malformed FORWARD frame"
     cdef bint registers = n == 1 and c.op == REGISTER
     if accepts and is_keyed:
         driver.requests.tick_before_keyed_write(now)
-    if accepts and driver.requests.fits_budget(total) and core.log.can_append(
+    if accepts and fits_budget(core, total) and core.log.can_append(
             SMALL if registers else space_for(total), False):
         status = OK
     elif accepts:
-        status = driver.requests.check_space_for_deletes(total) if deletes else NO_SPACE
+        status = check_space_for_deletes(core, total) if deletes else NO_SPACE
     append_forwarded(driver, slot, f, status, registers, now)
     return None
 
@@ -490,8 +436,8 @@ cdef int append_forwarded(Driver driver, int slot, const Frame *f, int status, b
     for _ in range(take_u32(&r)):
         size = take_u32(&r)
         command = take_bytes(&r, size)
-        if status != OK or not (registers or driver.requests.has_space_for(command, size)):
-            flags = DISK_FULL if status != WAITING and is_lasting(driver) else 0
+        if status != OK or not (registers or has_space_for(core, command, size)):
+            flags = DISK_FULL if status != WAITING and is_lasting(core) else 0
         elif (admitted := driver.requests.admit_key(command, size)) == OK:
             driver.requests.append(command, size)
             taken += 1
@@ -511,12 +457,6 @@ cdef int append_forwarded(Driver driver, int slot, const Frame *f, int status, b
     return 0
 
 
-cdef bint is_lasting(Driver driver) noexcept:
-    """Return False if only this leader lacks space, which ends when it steps down."""
-    return driver.core.raft.is_majority_full() or not (
-        driver.core.prealloc.full or driver.requests.refuses_data())
-
-
 cdef int refuse(Outbox box, int flags, uint64_t term, list sequences) except -1:
     box.begin(FRAME_REFUSED, flags, term)
     box.put_u32(<uint32_t>len(sequences))
@@ -534,7 +474,7 @@ cdef object on_refused(Driver driver, int slot, const Frame *f, uint64_t now):
     cdef Reader r
     cdef uint32_t n, _
     cdef PyObject *waiter
-    cdef int status = KEYS_FULL if f.flags & TABLE_FULL else driver.requests.refusal()
+    cdef int status = KEYS_FULL if f.flags & TABLE_FULL else refusal(driver.core)
     read_from(&r, f.body, f.size)
     n = take_u32(&r)
     if r.bad or <size_t>(r.end - r.at) != n * sizeof(uint64_t):

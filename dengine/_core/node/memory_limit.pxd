@@ -9,7 +9,7 @@
 # With or without a limit, it returns the memory of deleted data to the kernel.
 #
 # This runs within a step, so it neither releases the GIL nor runs Python code. What a shortage
-# means for a write is decided in node/requests.
+# means for a write is decided in node/space.
 #
 # A snapshot may use half of the margin. Beyond that, a leader rejects new data and a follower stops
 # applying entries until the snapshot is written. Aborting it could let the log grow for ever.

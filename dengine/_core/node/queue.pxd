@@ -7,6 +7,9 @@ from libc.string cimport memmove
 from dengine._core.base.interfaces cimport Waiter, unlikely
 from dengine._core.base.memory cimport grown
 
+cdef enum:
+    WAITING = 255               # instead of a Status: the write must wait
+
 ctypedef struct Queue:          # zero-initialised means empty
     PyObject **waiters          # `count` owned references, starting at `first`
     size_t first

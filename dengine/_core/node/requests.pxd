@@ -10,11 +10,11 @@ from dengine._core.node.deadlines cimport Deadlines
 from dengine._core.node.queue cimport Queue
 from dengine._core.node.reads cimport Group
 from dengine._core.node.renewals cimport Renewals
+from dengine._core.node.space cimport Space
 from dengine._core.raft.raft cimport Grant
 
 cdef enum:
     RETRY_DELAY_US = 10000      # delay before retrying after the leader refused a request
-    WAITING = 255               # instead of a Status: the write must wait
 
 # Layout of a ticket passed to Raft: u8 slot, u16 connection number, u40 the requester's ticket.
 cdef enum:
@@ -24,11 +24,11 @@ cdef enum:
 
 
 cdef bint has_piled_up(Core core) noexcept
-cdef bint is_delete(Waiter waiter) except -1
 
 
 cdef class Requests:
     cdef Core core
+    cdef Space space
     cdef Queue inbox                        # any thread may push
     # Writes that wait for a leader, a session or free space, in order.
     cdef Queue backlog
@@ -71,15 +71,9 @@ cdef class Requests:
     cdef bint grant_renewals(self) except -1
     cdef int register(self, uint64_t now_us) except -1          # this node's session
     cdef int drain(self, int status) except -1                  # fail all pending requests
-    # Return whether the members have room for a leader to append this command, ignoring its size.
-    cdef bint has_space_for(self, const char *command, size_t n) noexcept
     # Return OK, WAITING or KEYS_FULL for a command that this leader is about to append.
     cdef int admit_key(self, const char *command, size_t n) noexcept
     cdef int report_refused_key(self, uint64_t now_us) except -1
-    cdef int refusal(self) noexcept         # the Status for a write that they have no room for
-    # Return OK, WAITING or NO_SPACE for n bytes of deletes when the full log has no segment left.
-    cdef int check_space_for_deletes(self, size_t n) except -1
-    cdef bint fits_budget(self, size_t n) noexcept              # n bytes fit in the disk budget
     cdef bint may_propose(self, uint64_t now_us) noexcept
     cdef uint64_t ticket(self, int slot, uint64_t own) noexcept
     cdef int deliver_grant(self, const Grant *g) except -1
@@ -99,9 +93,7 @@ cdef class Requests:
     cdef int propose_own(self, uint64_t now_us) except -1
     cdef bint is_fast_path(self) noexcept
     cdef int check_space(self) except -1
-    cdef bint fits(self, bytes command) except -1
     cdef int refuse(self, Waiter waiter, int status) except -1
-    cdef bint refuses_data(self) noexcept
     cdef int resend_if_needed(self, uint64_t link) except -1
     cdef Waiter take_next(self)
     cdef int propose(self, Waiter waiter) except -1

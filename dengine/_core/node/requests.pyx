@@ -11,9 +11,11 @@ from dengine._core.base.interfaces cimport (EVENTUAL, KEYS_FULL, LARGE_COMMAND, 
 from dengine._core.base.memory cimport can_allocate
 from dengine._core.disk.log cimport SMALL, fits_in_active, has_file_for, space_for
 from dengine._core.disk.record cimport ENTRY_COMMAND, ENTRY_TICK
-from dengine._core.node.queue cimport front, oldest, pop, push, queue_free
+from dengine._core.node.queue cimport WAITING, front, oldest, pop, push, queue_free
 from dengine._core.node.reads cimport TICKET_BITS
 from dengine._core.node.renewals cimport MAX_PENDING_IDS, RenewalRequest
+from dengine._core.node.space cimport (check_space_for_deletes, fits, fits_budget, has_space_for,
+                                       is_delete, refusal, refuses_data)
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.wire cimport (FRAME_ENTRIES, FRAME_FORWARD, FRAME_GRANTED, FRAME_READ,
                                       FRAME_RENEW, LEASE_READ, Outbox)
@@ -43,8 +45,9 @@ cdef uint64_t OWN = (<uint64_t>1 << TICKET_BITS) - 1
 
 @cython.final
 cdef class Requests:
-    def __cinit__(self, Core core not None):
+    def __cinit__(self, Core core not None, Space space not None):
         self.core = core
+        self.space = space
         self.renewals = Renewals()
         self.value_bytes = MAX_VALUE
         self.max_results = V4_MAX_RESULTS
@@ -96,8 +99,8 @@ cdef class Requests:
         if waiter.op == GET:
             return waiter.can_fail_over and waiter.policy != EVENTUAL
         if (core.raft.dropping and core.raft.leader and is_delete(waiter)
-                and core.prealloc.budget.free > 2 * SMALL + core.dropped_bytes):
-            waiter.can_fail_over = False        # it can catch up; see inbound.is_delete_blocked
+                and self.space.fits_dropped()):
+            waiter.can_fail_over = False        # it can catch up; see Space.is_delete_blocked
         return waiter.can_fail_over
 
     cdef int take_write(self, Waiter waiter, uint64_t now_us) except -1:
@@ -428,12 +431,12 @@ cdef class Requests:
                 break
             waiter = core.writes.waiting(core.writes.unsent)
             prepare_clock(self, waiter, now_us)
-            if self.fits((<Waiter>waiter).command):
+            if fits(core, (<Waiter>waiter).command):
                 self.propose(core.writes.next_unsent())
                 proposed += 1
             elif (core.raft.is_majority_full() and not is_delete(<Waiter>waiter)
                   and core.writes.refused(core.writes.unsent, True) != NULL):
-                core.results.add(waiter, self.refusal(), 0)
+                core.results.add(waiter, refusal(core), 0)
             else:
                 break                           # cannot refuse: an earlier leader may have it
         while self.has_next():
@@ -462,54 +465,18 @@ cdef class Requests:
         """Return OK, WAITING, NO_SPACE or NO_MEMORY for the next write."""
         cdef Core core = self.core
         cdef bytes command = oldest(&self.backlog).command
-        if not self.fits_budget(PyBytes_GET_SIZE(command)):
+        if not fits_budget(core, PyBytes_GET_SIZE(command)):
             return NO_SPACE
         if has_piled_up(core) or not has_file_for(core.log, PyBytes_GET_SIZE(command)):
             return WAITING
-        if core.writes.unsent == core.writes.next and self.fits(command):
+        if core.writes.unsent == core.writes.next and fits(core, command):
             return OK
         if (core.prealloc.full and core.writes.unsent == core.writes.next
                 and only_deletes(command, len(command), True)):
-            return self.check_space_for_deletes(len(command))
+            return check_space_for_deletes(core, len(command))
         if core.prealloc.full and not core.raft.is_majority_full():
             return WAITING                      # it is about to step down for a node with space
-        return self.refusal() if self.refuses_data() else WAITING
-
-    cdef bint fits_budget(self, size_t n) noexcept:
-        return n <= LARGE_COMMAND or self.core.prealloc.can_afford(space_for(n),
-                                                                   self.core.log.segments.active())
-
-    cdef int check_space_for_deletes(self, size_t n) except -1:
-        cdef Core core = self.core
-        if (core.checkpoint.writer is not None or not core.background.idle()
-                or not core.prealloc.allocator.is_drained()):
-            return WAITING                      # space is about to be freed
-        return OK if core.log.can_append_urgent(space_for(n), False) else core.shortage_status()
-
-    cdef bint fits(self, bytes command) except -1:
-        cdef size_t n = PyBytes_GET_SIZE(command)
-        return (self.has_space_for(PyBytes_AS_STRING(command), n)
-                and self.core.log.can_append(space_for(n), False))
-
-    cdef bint has_space_for(self, const char *command, size_t n) noexcept:
-        """Deletes are accepted even by full nodes, because only they can free space."""
-        cdef Core core = self.core
-        if likely(not core.prealloc.full and core.raft.full_slots == 0):
-            return True
-        return not (core.prealloc.full or self.refuses_data()) or only_deletes(command, n, True)
-
-    cdef bint refuses_data(self) noexcept:
-        """A leader that alone is short of memory goes on, as it would have to as a follower.
-
-        The exception is the time of a snapshot, which keeps every value that is overwritten.
-        """
-        cdef Core core = self.core
-        return core.raft.no_space() or (core.memory.critical and core.checkpoint.writer is not None)
-
-    cdef int refusal(self) noexcept:
-        """Peers do not say whether their disk or their memory is full, but have the same data."""
-        return NO_MEMORY if self.core.memory.nearly_full and not self.core.prealloc.full else (
-            self.core.shortage_status())
+        return refusal(core) if refuses_data(core) else WAITING
 
     cdef int resend_if_needed(self, uint64_t link) except -1:
         """Resend unacknowledged writes if the leader or the connection to it has changed."""
@@ -670,10 +637,6 @@ cdef class Requests:
         return 0
 
 
-cdef bint is_delete(Waiter waiter) except -1:
-    return only_deletes(waiter.command, len(waiter.command), True)
-
-
 cdef void end_deadline(PyObject *waiter) noexcept:
     if waiter != NULL and (<Waiter>waiter).can_fail_over:
         (<Waiter>waiter).deadline_us = 0
@@ -694,8 +657,9 @@ cdef inline bint can_forward(Requests self) noexcept:
 
 cdef inline int prepare_clock(Requests self, PyObject *write, uint64_t now_us) except -1:
     """Append the tick that a write needs. Call before looking for space for the write itself."""
-    if is_keyed(<Waiter>write) and self.has_space_for(
-            PyBytes_AS_STRING((<Waiter>write).command), PyBytes_GET_SIZE((<Waiter>write).command)):
+    if is_keyed(<Waiter>write) and has_space_for(
+            self.core, PyBytes_AS_STRING((<Waiter>write).command),
+            PyBytes_GET_SIZE((<Waiter>write).command)):
         self.tick_before_keyed_write(now_us)
     return 0
 

@@ -1,5 +1,6 @@
 # Decides when to take, offer and install snapshots, and how far to compact the log. The file format
-# and the transfer itself are in the snapshot package.
+# and the transfer itself are in the snapshot package. node/space asks for the snapshots that free
+# disk space.
 from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Job, Work
@@ -9,6 +10,9 @@ from dengine._core.snapshot.items cimport ITEM_HEADER
 from dengine._core.snapshot.transfer cimport Loader
 from dengine._core.store.idempotency cimport CachedResult
 
+cdef enum:
+    NEW_FILE = 1 << 20          # free bytes that a file system may need to create a file
+
 
 cdef class Snapshots:
     cdef Core core
@@ -16,7 +20,6 @@ cdef class Snapshots:
     cdef uint64_t keep_bytes                # log bytes kept beyond snapshots for lagging peers
     cdef uint64_t unreadable                # last log entry that could not be read back
     cdef uint64_t retake_us                 # earliest time to retake a snapshot that was unusable
-    cdef uint64_t help_due_us               # earliest time to take one for a full follower
     # Optional callback. It starts a thread that steps the given Work and then calls snapshot_ended.
     # It runs after the step, because starting a thread blocks and releases the GIL.
     cdef public object on_snapshot
@@ -24,13 +27,9 @@ cdef class Snapshots:
 
     cdef uint64_t next_snapshot(self) noexcept      # estimated maximum size of a snapshot taken now
     cdef uint64_t segment_size(self) noexcept       # size of the largest segment to expect
-    # Return whether a snapshot is due because the disk is filling up. Queries the file system.
-    cdef bint needs_space(self, uint64_t now_us) except -1
-    cdef bint frees_space(self, uint64_t next) except -1
     cdef int begin_snapshot(self) except -1
     cdef int compact(self, uint64_t now_us) except -1
     cdef int skip_to_snapshot(self, uint64_t to) except -1
-    cdef int help_full_followers(self, uint64_t now_us) except -1
     cdef int retake(self, uint64_t now_us) except -1
     cdef int request_newer(self) except -1
     cdef int append_noop(self) except -1

@@ -5,15 +5,12 @@ from os import fsdecode
 from libc.string cimport memset
 
 from dengine._core.base.fault cimport FAILPOINT
-from dengine._core.base.interfaces cimport MAX_MEMBERS, PAGE
+from dengine._core.base.interfaces cimport MAX_MEMBERS
 from dengine._core.base.invariant cimport invariant
-from dengine._core.disk.budget cimport Budget
-from dengine._core.disk.log cimport SMALL, fits_in_active
-from dengine._core.disk.preallocation cimport Segment
+from dengine._core.disk.log cimport SMALL
 from dengine._core.disk.record cimport ENTRY_NOOP
 from dengine._core.raft.members cimport ConfigEntry
 from dengine._core.raft.messages cimport LEADER
-from dengine._core.raft.progress cimport SNAPSHOT
 from dengine._core.raft.wire cimport (FRAME_FETCH, FRAME_OFFER, FRAME_PIECE, PIPELINED, Outbox,
                                       PieceFields)
 from dengine._core.snapshot.file cimport CLIENTS, SNAPSHOT_ENGINE, TOKENS, SnapshotHeader
@@ -33,33 +30,9 @@ cdef enum:
     SLOTS = 6                   # worker jobs for an install: the store, its leases, the snapshots
     ABANDON_US = 60000000       # abandon a transfer this long after the last piece request
     RETAKE_US = 600000000       # minimum interval between retakes of an unusable snapshot
-    HELP_INTERVAL_US = 10000000     # minimum interval between snapshots for a full follower
-    IN_FLIGHT = 32 << 20        # bytes that a leader may append before it learns of a full disk
-    NEW_FILE = 1 << 20          # free bytes that a file system may need to create a file
     LEASE_SIZE = 2 * LEASE_BYTES    # approximate size of a lease in a snapshot; some have a key
     FIXED_SIZE = 16 << 10       # snapshot overhead: header, configuration and padding
-    USEFUL = 8                  # a snapshot taken for space must free 1/USEFUL of its own size
-    FULL_CHECK_US = 50000       # interval between free space checks on a full disk
     RATIO_MIN_BYTES = 1 << 20   # minimum snapshot size for a reliable compression ratio
-    LOG_MARGIN = 128 << 20      # what the log's files may take besides two snapshot intervals
-
-
-cdef bint is_log_near_bound(Core core) noexcept:
-    """Return whether the next segment would take the log beyond the size in docs/production.md.
-
-    Segments are deleted whole, so two intervals of entries can occupy two segments more. This is
-    not for members of a cluster, which would all take their snapshots at the same entry.
-    """
-    cdef uint64_t interval = max(core.checkpoint.bytes, core.checkpoint.regular_size)
-    cdef uint64_t files = 2 * core.prealloc.segment_bytes      # the prepared one and its successor
-    cdef int i
-    if core.log.bytes_written - core.checkpoint.written < max(interval // 2, files):
-        return False
-    for i in range(core.log.segments.count):
-        files += core.log.segments.live[i].size
-    if core.prealloc.reserve != NULL:
-        files += core.prealloc.reserve.size
-    return files > 2 * interval + LOG_MARGIN
 
 
 @cython.final
@@ -84,60 +57,6 @@ cdef class Snapshots:
 
     cdef uint64_t segment_size(self) noexcept:
         return self.core.prealloc.budget.segment_size(self.core.prealloc.segment_bytes)
-
-    cdef bint needs_space(self, uint64_t now_us) except -1:
-        """A single node's log needs space too when it nears its bound."""
-        cdef Core core = self.core
-        cdef Budget budget = core.prealloc.budget
-        cdef uint64_t next = self.next_snapshot(), segment = self.segment_size()
-        cdef uint64_t written = 0, was_free = budget.free
-        if core.checkpoint.writer is not None:
-            written = min(next, core.checkpoint.writer.size)
-        budget.floor = 0 if core.single_node else <uint64_t>IN_FLIGHT
-        budget.reserve(next - written,
-                       segment + core.log.segments.bytes_after(core.state.applied),
-                       core.checkpoint.writer is None and core.background.idle(),
-                       core.log.bytes_written, now_us)     # unapplied entries will become data too
-        if core.prealloc.full:
-            budget.due_us = now_us + FULL_CHECK_US
-            if budget.free > was_free and not core.prealloc.dropping_reserve:
-                core.prealloc.retry_us = 0              # space was freed, so the log can retry now
-        if core.prealloc.has_full_disk() or budget.rejected_record:
-            core.checkpoint.keep_newest_only()          # the past goes first
-        if core.single_node and core.state.applied < core.checkpoint.replayed:
-            budget.due_bytes = 0                        # decide before it serves; see is_starting
-        if (core.checkpoint.writer is not None or now_us < core.checkpoint.retry_us
-                or core.state.applied <= core.checkpoint.base.index
-                or core.state.applied < min(core.checkpoint.replayed, core.log.last)):
-            return False
-        if core.prealloc.has_full_disk() or budget.rejected_record:
-            budget.rejected_record = False
-            return self.frees_space(next)
-        if core.single_node and is_log_near_bound(core):
-            return True
-        return (core.log.bytes_written - core.checkpoint.written >= max(segment, next // USEFUL)
-                and budget.is_low(next, segment) and budget.free >= next)
-
-    cdef bint frees_space(self, uint64_t next) except -1:
-        """Return whether a snapshot of `next` bytes fits on the full disk and frees more than that.
-
-        If it would only fit without the reserve, release the reserve.
-        """
-        cdef Core core = self.core
-        cdef const Segment *reserve = core.prealloc.reserve
-        cdef uint64_t free = core.prealloc.budget.free, replaced = core.checkpoint.size
-        cdef int i
-        for i in range(core.log.segments.count - 1):
-            if core.log.segments.live[i + 1].first <= core.state.applied + 1:
-                replaced += core.log.segments.live[i].size
-        if replaced < next + min(next // USEFUL, self.segment_size()):
-            return False
-        if (core.prealloc.full and reserve != NULL and free < next + NEW_FILE
-                and free + reserve.size >= next
-                and (core.prealloc.prepared != NULL or fits_in_active(core.log, PAGE))):
-            core.prealloc.drop_reserve()
-            return False
-        return free >= next
 
     cdef int begin_snapshot(self) except -1:
         """Pin the applied state, so that a thread can write it while the node keeps serving."""
@@ -227,27 +146,6 @@ cdef class Snapshots:
         if core.checkpoint.base.index <= self.unreadable:   # the CRC chain needs an intact entry
             return self.request_newer()
         return core.raft.compact(core.checkpoint.base.index)
-
-    cdef int help_full_followers(self, uint64_t now_us) except -1:
-        """Send a new snapshot to a follower with a full disk, if it is under half of its backlog.
-
-        Such a follower cannot reach the deletes that come after the entries that it dropped.
-        """
-        cdef Core core = self.core
-        cdef uint64_t missing, match
-        cdef int i
-        if now_us < self.help_due_us or core.state.applied < core.raft.noop:
-            return 0
-        for i in range(core.raft.config.count):
-            match = core.raft.peers[i].match
-            if not core.raft.peers[i].dropping or match >= core.state.applied:
-                continue
-            missing = core.log.segments.bytes_after(max(match, core.raft.peers[i].next - 1)) + (
-                core.checkpoint.size if core.raft.peers[i].state == SNAPSHOT else 0)
-            if 2 * self.next_snapshot() < missing:
-                self.help_due_us = now_us + HELP_INTERVAL_US
-                return self.skip_to_snapshot(core.state.applied - 1)
-        return 0
 
     cdef int retake(self, uint64_t now_us) except -1:
         """Retake the latest snapshot because it reaches a follower corrupted.
