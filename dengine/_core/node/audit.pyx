@@ -73,7 +73,8 @@ cdef class WriteAudit:
         cdef AuditedWrite write
         cdef Command c
         if command_decode(command, len(command), &c):
-            return True                         # the node rejects it
+            # The node rejects a malformed command itself, so there is nothing to audit.
+            return True
         puts, deletes = self.keys_of(&c, False)
         if not (puts or deletes or c.op == TXN or c.op == REVOKE):
             return True
@@ -124,18 +125,21 @@ cdef class WriteAudit:
             return False
         while self.last_lines and next(iter(self.last_lines.values())) <= self.writer.written:
             self.last_lines.popitem(last=False)
-        if write.has_put and revision in self.last_lines:   # retries must not add to the backlog
+        # A retry waits for the lines of its first attempt, so that it adds none to the backlog.
+        if write.has_put and revision in self.last_lines:
             write.last_line = self.last_lines[revision]
             return True
         changes = self.changes_at(history, revision)
-        # A retry's first attempt may have no line. Only a put is sure to have made its revision.
+        # A retry is recorded too, since its first attempt may have no line. Only a put is sure to
+        # have made the revision in its result. For other retries, keep the keys that they name.
         is_own = waiter.changed_at or write.op in (PUT, PUT_IF)
         if not is_own:
             command_decode(write.command, len(write.command), &c)
             named = set().union(*self.keys_of(&c, ran_otherwise))
             if changes is not None or (ran_otherwise and not named):
                 changes = [change for change in changes or () if change[0] in named]
-        if changes is None:                     # a write beyond the size of the history
+        if changes is None:
+            # The history no longer has the changes, as after a write that is larger than it.
             changes = [(None, None)]
         if not changes:
             return False
@@ -148,14 +152,17 @@ cdef class WriteAudit:
     cdef int hold(self, AuditedWrite write, Results results, size_t i, uint64_t now_us) except -1:
         """Take result `i` out of its batch."""
         write.deadline_us = max(write.waiter.deadline_us, now_us)
-        if not write.has_put:                   # its caller must get the result in time
+        # A write that puts no audited key always gets its result, so release it well before its
+        # caller's deadline.
+        if not write.has_put:
             write.deadline_us = now_us + min((write.deadline_us - now_us) // 2,
                                              <uint64_t>DELETE_WAIT_US)
         self.held.append(write)
         self.reserve(write, len(write.command) if write.has_put else 0)
         Py_INCREF(write)
         results.items[i].waiter = <PyObject *>write
-        results.items[i].outcome.status = OVERLOADED    # so that its latency is not counted twice
+        # The placeholder gets this status so that the write's latency is not counted twice.
+        results.items[i].outcome.status = OVERLOADED
         Py_DECREF(write.waiter)
         return 0
 
@@ -246,7 +253,10 @@ cdef class WriteAudit:
 
 
 cdef int refuse(Core core, Waiter waiter, const Command *c) except -1:
-    """A refusal says that nothing was changed, so the retry of an applied write gets none."""
+    """Refuse a put for which the audit trail has no room.
+
+    A refusal says that nothing was changed, so the retry of an applied write gets UNKNOWN instead.
+    """
     cdef Outcome earlier
     cdef bint is_applied = has_key(waiter.command) and core.state.cached_result(c, &earlier)
     waiter.begun_us = waiter.begun_us or core.io.now_us(core.io.ctx)

@@ -84,7 +84,8 @@ cdef int add(Driver driver, Members *m, uint64_t node, bytes address, bint promo
         if m.flags[i]:
             members += 1
         known = m.address[i][:m.address_size[i]]
-        if m.id[i] == driver.core.meta.state.node:      # a restored log has only a default
+        # Prefer this node's address from its settings, as a restored log has only a default.
+        if m.id[i] == driver.core.meta.state.node:
             known = driver.membership.address or known
         if m.flags[i] and known == address:
             raise RequestError(f"{address.decode(errors='replace')} is already the address of "

@@ -104,7 +104,8 @@ def rewrite_meta(Driver driver not None):
     finally:
         if core.meta.fd != old:
             core.io.set_cache_state(core.io.ctx, core.meta.fd, CACHE_INTACT)
-            core.flusher.close(old)             # after the saves that are under way
+            # The flusher closes the old descriptor, after the saves that are still using it.
+            core.flusher.close(old)
 
 
 def allow_rewrites(Driver driver not None, may_rewrite not None):
@@ -164,7 +165,8 @@ def close(Driver driver not None):
     cdef Core core = driver.core
     driver.on_fatal = None
     if driver.mark is not None:
-        driver.run()                            # which stops the node if that is lost
+        # A step checks the holder's mark, and stops the node if another process has taken over.
+        driver.run()
     cdef bint broken = core.failed is not None
     driver.stop(ClosedError("the node was closed; open it again to continue"))
     try:
@@ -173,7 +175,8 @@ def close(Driver driver not None):
             try:
                 driver.requests.tick_before_closing(core.io.now_us(core.io.ctx))
                 flush_log(driver)
-            except StorageError:                # no write is lost; the directory may be deleted
+            except StorageError:
+                # Only the closing tick is lost, and no write. The directory may have been deleted.
                 return
             core.flusher.stop()
             if core.log.synced == core.log.last and not core.log.sync_state.failed:
@@ -198,8 +201,9 @@ cdef int flush_log(Driver driver) except -1:
     cdef Core core = driver.core
     cdef Worker worker
     cdef uint64_t number, now = core.io.now_us(core.io.ctx)
+    # Give up if the disk is full. The entries that it did not take were not acknowledged.
     while (core.raft.version == core.raft.saved and core.log.synced < core.log.last
-           and load_acquire(&core.log.sync_state.stuck) == 0):         # disk full: not acknowledged
+           and load_acquire(&core.log.sync_state.stuck) == 0):
         core.log.write(core.flusher, core.raft.commit, now)
         core.flusher.hurry()
         worker = core.prealloc.blocking_worker() or core.flusher

@@ -71,7 +71,9 @@ cdef class Core:
     cdef readonly str unavailable
     cdef public bint lacks_files            # a restart would lose writes, so it accepts no more
     cdef readonly bint is_empty             # it started without data, and has not caught up yet
-    cdef uint64_t current_us                # it has applied all that a leader had committed by then
+    # The latest time at which this node was current: it has applied all that a leader had committed
+    # by then.
+    cdef uint64_t current_us
     cdef uint64_t target                    # the commit index that a leader had at target_us
     cdef uint64_t target_us
     cdef uint32_t live_version              # LIVE_VERSION, unless a test imitates an old cluster
@@ -79,7 +81,7 @@ cdef class Core:
 
     # Set `unavailable`. Return whether the node has just become unavailable.
     cdef bint update_availability(self, uint64_t now_us) except -1
-    cdef bint has_old_version(self) noexcept            # it has yet to apply the switch entry
+    cdef bint has_old_version(self) noexcept            # the switch entry is not applied yet
     cdef uint64_t election_us(self) noexcept        # the longest that a normal election takes
     # Return whether a value just read from kv satisfies the policy. If not, submit the read.
     # EVENTUAL: always. LEASE: on a leader with a valid lease that has committed its no-op and
@@ -91,7 +93,7 @@ cdef class Core:
     cdef uint64_t time_ms(self) noexcept
     # Return the policy for a read over the network. An empty node has no stale data to offer.
     cdef uint8_t remote_policy(self, uint8_t policy) noexcept
-    cdef int shortage_status(self) noexcept             # of a write that does not fit into the log
+    cdef int shortage_status(self) noexcept             # the Status if a write does not fit
     # Return a more specific error message than the default for `status`, or "".
     cdef str error_detail(self, int status)
     cdef int slot_by_id(self, uint64_t node) noexcept           # -1: not found

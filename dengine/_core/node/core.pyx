@@ -36,7 +36,8 @@ cdef class Core:
     cdef bint update_availability(self, uint64_t now_us) except -1:
         """A node can serve as long as it keeps applying what a leader commits.
 
-        That one measure covers every cause. The others only explain it.
+        That test covers every cause of unavailability except a diverged log. The tests after it
+        only choose the explanation.
         """
         cdef uint64_t commit = (self.raft.commit if self.raft.role == LEADER
                                 else self.raft.leader_commit)
@@ -69,13 +70,15 @@ cdef class Core:
         return unlikely(self.state.cluster_version < self.live_version)
 
     cdef uint64_t election_us(self) noexcept:
-        return max(<uint64_t>MIN_ELECTION_US, 2 * self.raft.opt.timeout_us)     # one split vote
+        # Two timeouts leave time for one split vote.
+        return max(<uint64_t>MIN_ELECTION_US, 2 * self.raft.opt.timeout_us)
 
     cdef bint may_read(self, uint8_t policy) noexcept:
         if unlikely(self.failed is not None):
             return False
         if policy >= EVENTUAL:
-            return policy == EVENTUAL           # a lease renewal needs a log entry
+            # The policy above EVENTUAL is RENEWAL, which needs a log entry.
+            return policy == EVENTUAL
         if policy != LEASE and not self.single_node:
             return False
         if self.state.applied < self.raft.commit:
@@ -163,7 +166,8 @@ cdef Start *place_for(Core core, uint64_t incarnation) noexcept:
 
 
 cdef inline void update(uint64_t *word, uint64_t value) noexcept:
-    if word[0] != value:                        # a store would evict it from the readers' caches
+    # Skip an unchanged word, since writing it would evict it from the readers' CPU caches.
+    if word[0] != value:
         store_release(word, value)
 
 
@@ -172,4 +176,5 @@ cdef int64_t clock_offset_us(Clock clock, Leases leases, uint64_t now_us) noexce
     cdef int64_t offset = clock.estimate_ms(now_us, next_deadline_ms(leases)) * 1000 - now_us
     if clock.since_us:                          # a leader's exact offset, which stays constant
         offset = max(offset, <int64_t>(clock.since_ms * 1000 - clock.since_us))
-    return offset + TICK_US                     # a follower learns of a tick late
+    # Add one tick interval, because a follower learns of each tick late.
+    return offset + TICK_US

@@ -29,7 +29,11 @@ cdef class Deadlines:
         return False
 
     cdef bint has_caught_up(self) noexcept:
-        """The leader may have been replaced, but then it can commit nothing."""
+        """Return whether this node's replicated time is as recent as its leader's.
+
+        That leader may have been replaced without knowing it. This is safe, because it can then
+        commit nothing.
+        """
         cdef Core core = self.core
         cdef int slot = core.leader_slot()
         if core.raft.terms.at(core.state.applied) != core.raft.term:
@@ -39,7 +43,10 @@ cdef class Deadlines:
             and core.state.applied >= self.commit)
 
     cdef int request_commit(self, uint64_t now_us) except -1:
-        """A leader announces a commit before its next heartbeat only to a follower that reads."""
+        """Send a read that nothing waits for, in order to learn the commit index sooner.
+
+        A leader announces a commit before its next heartbeat only to a follower that reads.
+        """
         cdef Core core = self.core
         cdef int slot = core.leader_slot()
         if slot < 0 or now_us < self.request_due_us:
@@ -64,10 +71,11 @@ cdef class Deadlines:
         return False
 
     cdef void take_sample(self, uint64_t now_us) noexcept:
-        """The first fills all places, since no connection is older than the process."""
+        """The first sample fills all places, since no connection is older than the process."""
         cdef uint64_t now_ms = self.now_ms()
         cdef int i
-        if self.sample_due_us == 0 and self.core.raft.role == LEADER:   # it may just have grown
+        # This leader may have been a single node until now, whose last tick can be minutes old.
+        if self.sample_due_us == 0 and self.core.raft.role == LEADER:
             now_ms = self.core.time_ms()
         for i in range(SAMPLES - 1):
             self.samples[i] = self.samples[i + 1] if self.sample_due_us else now_ms

@@ -53,7 +53,8 @@ cdef class Driver:
     cdef public object on_results           # called once after each batch of results, or None
     cdef public object mailboxes            # calls.engine.Mailboxes, shared by a node's APIs
     cdef public object on_commands          # called when state machines have new commands
-    cdef MachineLog machine_log             # the log that it was last called for
+    # The log for which `on_commands` was last called.
+    cdef MachineLog machine_log
     cdef public object on_fatal             # called with the error that stopped the node, or None
     cdef public object on_role              # called when role, term or leader changes, or None
     cdef public object mark                 # disk.mark.Mark if the directory has one, or None

@@ -77,9 +77,12 @@ cdef class Driver:
                 self.loop.call_soon(self.wake)
             else:
                 self.loop.call_soon_threadsafe(self.wake)
-        except RuntimeError:                    # the loop is closed; let the next call raise too
+        except RuntimeError:
+            # The loop is closed. Clear the flag, so that the next call raises too.
             self.scheduled = False
-            if self.loop is not None:           # unless the node has closed and ended its calls
+            # A node that has closed meanwhile has no loop and has ended its calls, so the caller
+            # needs no error.
+            if self.loop is not None:
                 raise
         return 0
 
@@ -109,13 +112,15 @@ cdef class Driver:
         try:
             if likely(core.failed is None):
                 self.detect_pause(now)
-                if unlikely(self.mark is not None):     # before writing
+                # Another process may have taken over the directory, so check before writing.
+                if unlikely(self.mark is not None):
                     self.mark.check()
                 self.reap(now)                  # 1
                 self.tick_if_due(now)           # 2
                 self.take_requests(now)         # 3
                 more = self.process_ready(now)  # 4
-                if unlikely(self.mark is not None):     # and before acknowledging
+                # Check again before acknowledging, as the process may have been paused meanwhile.
+                if unlikely(self.mark is not None):
                     self.mark.check()
                 more |= self.apply()            # 5
                 if unlikely(core.state.switched_at):
@@ -140,7 +145,8 @@ cdef class Driver:
         self.last_us = core.io.now_us(core.io.ctx)
         stop_stopwatch(&self.stopwatch, core.io, self.last_us - now, core.prealloc.blocked_us)
         self.check_role()
-        self.deliver_results()                  # outside the step, as callbacks may start another
+        # Results are delivered outside the step, because their callbacks may start another one.
+        self.deliver_results()
         if more or self.requests.inbox.count:
             self.schedule()
         if unlikely(len(self.snapshots.unstarted) != 0):
@@ -159,7 +165,9 @@ cdef class Driver:
             self.skip_ticks -= 1
         elif self.last_us and now_us - self.last_us > self.core.raft.opt.timeout_us // 2:
             self.skip_ticks = 0 if self.core.single_node else SKIP_TICKS
-            if self.core.current_us:            # its peers may have been paused too
+            # The pause does not count towards unavailability, since the peers may have been paused
+            # too.
+            if self.core.current_us:
                 self.core.current_us += now_us - self.last_us
         return 0
 
@@ -204,7 +212,9 @@ cdef class Driver:
         elif is_due(core.prealloc.budget, written, now_us) and self.space.needs_space(now_us):
             core.checkpoint.needs_space = True
             self.snapshots.begin_snapshot()
-            core.checkpoint.needs_space = False     # if it has not begun, a backup may come next
+            # If the snapshot did not begin, the next one may be for a backup, and must not count as
+            # one that frees space.
+            core.checkpoint.needs_space = False
         return 0
 
     @cython.final
@@ -250,9 +260,11 @@ cdef class Driver:
         """
         if self.core.raft.role == LEADER:
             return self.snapshots.append_noop()
-        if self.core.prealloc.full:             # it would drop the entry, and ask again for ever
+        # A follower with a full disk would drop the entry, and so ask for another one for ever.
+        if self.core.prealloc.full:
             return 0
-        return self.requests.register(now_us)   # the leader appends a duplicate
+        # The leader appends this duplicate registration, which changes nothing.
+        return self.requests.register(now_us)
 
     @cython.final
     cdef inline int deliver_results(self) except -1:
@@ -361,7 +373,9 @@ cdef class Driver:
         if core.checkpoint.writer.violation is not None:
             raise core.checkpoint.writer.violation
         core.checkpoint.end(now_us)
-        core.memory.trim_due_us = 0             # the values that only it kept are free now
+        # The values that only the snapshot's pin kept are free now, so a trim is worthwhile at
+        # once.
+        core.memory.trim_due_us = 0
         self.space.after_snapshot(now_us)
         return self.snapshots.skip_to_snapshot(0)
 
@@ -408,7 +422,9 @@ cdef class Driver:
             self.lag_us = 0 if self.core.log.strategy == DISK_FIRST else (
                 self.core.log.max_unflushed_us)
             return now_us > since_us + timeout_us
-        if now_us > since_us + MAX_STALL * timeout_us:  # it may be why a follower cannot catch up
+        # This leader's disk may be the reason why a follower cannot catch up. The others would then
+        # never commit without it, so the wait has a limit.
+        if now_us > since_us + MAX_STALL * timeout_us:
             return True
         cdef uint64_t stored = raft.stored_by_others()
         if stored >= self.awaited_index:
@@ -424,7 +440,8 @@ cdef class Driver:
         cdef object cause = error
         if core.failed is not None:
             return 0
-        core.failed = STOPPING                  # set first: the code below may release the GIL
+        # Mark the node as failed first, because the code below may release the GIL.
+        core.failed = STOPPING
         hold_readers(core.table)
         if isinstance(error, (InvariantError, LockedError)) and (
                 load_acquire(&core.log.sync_state.failed) == 0):
@@ -438,7 +455,8 @@ cdef class Driver:
                                        "acknowledged writes are safe in the log; please report "
                                        "this bug")
                 error.__cause__ = cause
-            except MemoryError:                 # possibly the original cause
+            except MemoryError:
+                # Memory may be too short even for the message, so use the error made in advance.
                 error = STOPPING
         core.failed = error
         if type(error) is StorageError:
@@ -453,7 +471,8 @@ cdef class Driver:
         if core.failed is not None:
             return 0
         self.stop(core.meta.outdated_error(witness))
-        core.flusher.stop()                     # it may be saving the hard state
+        # The flusher may be saving the hard state, so stop it before writing `meta` from here.
+        core.flusher.stop()
         try:
             core.meta.mark_outdated(witness)
         except StorageError as error:
@@ -470,7 +489,9 @@ cdef class Driver:
         if is_shortage(core.prealloc.error):
             return 0
         fail(&core.log.sync_state, core.io, core.prealloc.error or EIO)
-        if core.flusher.has_slots(1):           # otherwise a queued job will record it
+        # An empty job makes the flusher record the failure. If its queue is full, one of the queued
+        # jobs does that.
+        if core.flusher.has_slots(1):
             core.flusher.slot()
             core.flusher.submit()
         return 0
@@ -505,7 +526,8 @@ cdef class Driver:
         if raft.begin:
             self.begin_term()
         if unlikely(core.meta.state.known == 0) and not raft.save and self.durable_commit():
-            raft.save_again()                           # once, so that a lost log can be detected
+            # Record the first committed index in `meta`, so that a start can detect a lost log.
+            raft.save_again()
         # If the save has to wait, so do the messages that depend on it.
         if (raft.save or log_is_unrecorded(self) or unlikely(core.meta.is_unsaved)) and (
                 core.flusher.has_slots(2) and not stuck):
@@ -673,7 +695,8 @@ cdef class Driver:
             core.warnings.append(
                 f"{fsdecode(core.prealloc.directory)}: entries {first} to {last} {why}; followers "
                 "that need them will get a snapshot; check this disk")
-        core.raft.peers[slot].reading_back = True           # no retry until it has a snapshot
+        # The flag stays set, so that the read is not tried again before the peer has a snapshot.
+        core.raft.peers[slot].reading_back = True
         return self.snapshots.skip_to_snapshot(last)
 
     cdef int on_read_back(self, const Job *job) except -1:
@@ -686,7 +709,8 @@ cdef class Driver:
                 or core.contacts[f.slot].number != f.number):
             return 0
         core.raft.peers[f.slot].reading_back = False
-        if core.raft.peers[f.slot].next != f.prev + 1:      # possibly compacted in the meantime
+        # The peer needs other entries by now, and those that were read may have been compacted.
+        if core.raft.peers[f.slot].next != f.prev + 1:
             return 0
         try:
             crc = core.log.crc_at(f.prev)
@@ -740,7 +764,8 @@ cdef class Driver:
             return False                        # the state machine runner will call resume()
         if unlikely(core.memory.critical) and core.raft.role != LEADER and (
                 core.checkpoint.writer is not None):
-            return False                        # the snapshot would keep every replaced value
+            # Wait for the snapshot to end, since its pin would keep every replaced value in memory.
+            return False
         invariant(end <= core.raft.commit, "only committed entries are applied")
         if state.applied == end:
             return False

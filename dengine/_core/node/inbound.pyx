@@ -47,7 +47,8 @@ cdef int hello(Driver driver, uint64_t to, Hello *out) noexcept:
     out.node = core.meta.state.node
     out.incarnation = core.meta.state.incarnation
     out.to = to
-    out.last = max(core.log.last, core.meta.state.known)    # a lost log must not look empty
+    # A node that has lost its log must not look empty, or its peers could bootstrap with it.
+    out.last = max(core.log.last, core.meta.state.known)
     out.start = core.meta.start
     out.nonce = core.writes.nonce
     out.config = driver.membership.own_config
@@ -102,7 +103,9 @@ cdef bint is_duplicate(Driver driver, int slot, const Hello *h) noexcept:
 cdef str on_bye(Driver driver, uint64_t node, uint64_t incarnation, const Frame *f):
     cdef uint64_t config = 0
     cdef size_t at = 0
-    if f.flags & OUTDATED and node:             # it has seen this very directory
+    # The peer has seen a later start of this node's own directory, so this node runs on an old
+    # copy. The report counts only from a peer that has told its id.
+    if f.flags & OUTDATED and node:
         driver.stop_outdated(node)
     if f.flags & REMOVED:
         at = sizeof(config)
@@ -117,7 +120,11 @@ cdef str on_bye(Driver driver, uint64_t node, uint64_t incarnation, const Frame 
 
 
 cdef int stop_if_removed(Driver driver, uint64_t config) except -1:
-    """A report that is older than this node's own configuration comes from a lagging member."""
+    """Stop this node because a peer reports that the configuration at `config` excludes it.
+
+    A report that is no newer than this node's own configuration comes from a lagging member, and is
+    ignored.
+    """
     if 0 < driver.membership.own_config < config:
         driver.stop(RemovedError(
             f"node {driver.core.meta.state.node} was removed from the cluster or replaced; its "
@@ -141,7 +148,8 @@ cdef int link_up(Driver driver, int slot, Link link, const Hello *h) except -1:
     core.contacts[slot].knows_this_node = False
     core.contacts[slot].removal_sent = False
     core.contacts[slot].number += 1
-    driver.membership.send_named(slot)          # it may have changed since the handshake
+    # The latest configuration that includes this node may have changed since it sent its HELLO.
+    driver.membership.send_named(slot)
     core.remember_start(slot, h.start)
     core.send_skip(slot)
     if core.meta.skipped_to == 0:
@@ -479,13 +487,16 @@ cdef object on_refused(Driver driver, int slot, const Frame *f, uint64_t now):
     n = take_u32(&r)
     if r.bad or <size_t>(r.end - r.at) != n * sizeof(uint64_t):
         return "malformed REFUSED frame"
-    if not driver.core.is_leader_link(slot):    # the writes go to the current leader again
+    # A refusal from any other node is ignored, since the writes are resent to the current leader.
+    if not driver.core.is_leader_link(slot):
         return None
     for _ in range(n):
         waiter = driver.core.writes.refused(take_u64(&r), f.flags & (DISK_FULL | TABLE_FULL))
         if waiter != NULL:
             driver.core.results.add(waiter, status, 0)
-        if waiter == NULL or status != KEYS_FULL:       # a full table must not delay other requests
+        # Pause before sending more, unless the write has failed on a full table of idempotency
+        # results. That must not delay the requests that do not need the table.
+        if waiter == NULL or status != KEYS_FULL:
             driver.requests.retry_at_us = now + RETRY_DELAY_US
     return None
 
@@ -599,12 +610,14 @@ cdef object on_offer(Driver driver, int slot, const Frame *f, uint64_t now):
             or not (driver.membership.accepts_from(slot) and core.is_leader_link(slot))
             or offer.index <= core.raft.commit):
         return None
-    if core.prealloc.budget.refresh() < offer.size:     # installing it ends the past anyway
+    # Make room for the download. Installing it would delete the older snapshots anyway.
+    if core.prealloc.budget.refresh() < offer.size:
         core.checkpoint.keep_newest_only()
     if core.transfer.on_offer(&offer, core.raft.commit, now):
         driver.snapshots.fetch_pieces(now)
     elif core.transfer.complete() and core.transfer.loader is None and not core.transfer.writing:
-        driver.snapshots.begin_load()                   # it was downloaded before the restart
+        # This node had downloaded the whole snapshot before it restarted.
+        driver.snapshots.begin_load()
     return None
 
 
@@ -615,7 +628,8 @@ cdef object on_fetch(Driver driver, int slot, const Frame *f, uint64_t now):
         return "malformed FETCH frame"
     if core.contacts[slot].bulk_incarnation != core.members.incarnation[slot]:
         return None
-    if core.raft.peers[slot].state != SNAPSHOT:     # a stale request
+    if core.raft.peers[slot].state != SNAPSHOT:
+        # The request is stale, since the peer no longer needs a snapshot. It gets an empty piece.
         driver.snapshots.queue_piece(slot, core.contacts[slot].bulk_number, p.index, p.header_crc,
                                      p.offset, b"", 0)
         return None

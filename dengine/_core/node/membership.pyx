@@ -50,7 +50,9 @@ cdef class Membership:
             if (members_decode(config.payload, len(config.payload), &m) == 0
                     and has_incarnation(&m, incarnation)):
                 return True
-        return has_incarnation(&self.core.members, incarnation)     # also during the bootstrap
+        # During the bootstrap, the members have incarnations before any configuration is in the
+        # log.
+        return has_incarnation(&self.core.members, incarnation)
 
     cdef bint counts(self, int slot) noexcept:
         cdef Core core = self.core
@@ -101,7 +103,7 @@ cdef class Membership:
         return 0
 
     cdef int send_named(self, int slot) except -1:
-        """A lagging peer relies on this claim until the configuration reaches its own log."""
+        """A lagging peer relies on `own_config` until that configuration reaches its own log."""
         cdef Core core = self.core
         cdef Outbox box = <Outbox>core.boxes[slot]
         if not core.contacts[slot].up:
@@ -145,7 +147,8 @@ cdef class Membership:
             return 0
         while len(self.configs) > 1 and self.newest().index > to:
             self.configs.pop()
-        return self.adopt(self.configs.pop())   # at worst, the bootstrap configuration
+        # One configuration always remains. At worst, it is that of the bootstrap.
+        return self.adopt(self.configs.pop())
 
     cdef int announce_links(self, uint64_t now_us) except -1:
         cdef Core core = self.core
@@ -247,7 +250,8 @@ cdef class Membership:
         cdef int own = slot_in(next, core.meta.state.node)
         cdef bytes payload
         cdef uint64_t index
-        if self.address is not None:            # the address may be new or changed
+        # The leader records its own address from its settings, which may be new or have changed.
+        if self.address is not None:
             fill_member(next, own, next.id[own], next.incarnation[own], next.flags[own],
                         self.address)
         invariant(core.raft.config_index <= core.raft.commit, "membership changes do not overlap")

@@ -52,7 +52,9 @@ cdef class MemoryLimit:
                 self.limit - self.used < margin + (margin // 16 if self.full else 0))
         else:
             self.full = self.critical = self.nearly_full = False
-        if self.full:                           # a write right after a delete finds its memory
+        # Check in every step while full, so that a write right after a delete finds the memory that
+        # the delete has freed.
+        if self.full:
             self.due_us = 0
         self.has_news = self.full != self.reported_full or self.machine_low != self.reported_low
         return 0
@@ -93,7 +95,9 @@ cdef class MemoryLimit:
             own = max(anonymous_bytes(), 0) or own
         self.spare = self.limit - own - self.others - margin // 2
         self.used = own + self.others
-        if self.spare >= 0:                     # otherwise new data does not fit into the gaps
+        # Memory that the store can reuse counts as free, unless the state is critical. That state
+        # shows that new data does not fit into the gaps.
+        if self.spare >= 0:
             self.used = max(self.used - <int64_t>bytes_reusable(), 0)
         return 0
 

@@ -166,7 +166,8 @@ cdef int identify(Driver driver, RecoveredLog found, bytes directory, object set
     cdef const Record *r
     cdef uint64_t index
     if core.log.last_term > core.meta.state.term and setup.repair:
-        core.meta.state.term = core.log.last_term       # safe, as a sole voter needs no other votes
+        # Forgetting the vote is safe, because a sole voter needs no other votes to be elected.
+        core.meta.state.term = core.log.last_term
         core.meta.state.vote = 0
         found.corrupt = True
     elif core.log.last_term > core.meta.state.term:

@@ -213,7 +213,8 @@ cdef class Peer(Link):
                     "node_id, or an address in initial_cluster points a node at itself")
         slot = inbound.slot_for(self.driver, &h)
         if inbound.is_removed(self.driver, slot, &h):
-            if not self.dialled:                # it obeys only a node that it knows
+            # The peer believes its removal only from a node that it knows, so send HELLO first.
+            if not self.dialled:
                 self.send_hello(h.node)
             self.refuse(f"node {h.node} is no longer a member of this cluster, or never was one",
                         REMOVED)
@@ -257,7 +258,11 @@ cdef class Peer(Link):
         return None
 
     cdef int refuse_duplicate(self, int slot, const Hello *h) except -1:
-        """A clone must also stop, or it would take over when the member's connection breaks."""
+        """Refuse a second process with the id of a connected member.
+
+        If it runs on a copy of the member's directory, also tell it to stop. Otherwise it would
+        take over when the member's connection breaks.
+        """
         cdef bint is_clone = (h.incarnation == self.core.contacts[slot].incarnation
                               and (<Peer?>self.core.links[slot]).runs_beside(h.nonce))
         return self.refuse(
@@ -266,7 +271,10 @@ cdef class Peer(Link):
             "the extra one", OUTDATED if is_clone else 0)
 
     cdef bint runs_beside(self, uint64_t nonce) noexcept:
-        """Return whether this peer has kept sending long after that process first appeared."""
+        """Return whether this peer has kept sending long after the process `nonce` first appeared.
+
+        Then both are running, and the new process is not just this peer after a restart.
+        """
         if nonce != self.duplicate_nonce:
             self.duplicate_nonce = nonce
             self.duplicate_us = self.core.io.now_us(self.core.io.ctx)

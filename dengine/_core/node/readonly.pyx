@@ -30,7 +30,7 @@ cdef int64_t no_write(void *ctx, int fd, const iovec *parts, int n, int64_t offs
 
 
 cdef int no_sync(void *ctx, int fd) noexcept nogil:
-    """The kernel reports a failed sync only once, and the next writer must learn of it."""
+    """Do not sync: the kernel reports a failed sync only once, and the next writer must see it."""
     return 0
 
 
@@ -57,7 +57,8 @@ def load(files, list segments, list snapshots, setup) -> Driver:
     try:
         open_read_only(driver, io, fsencode(files.path), segments, snapshots, setup)
         core.state.applied = core.checkpoint.base.index
-        core.state.has_runner = True            # their commands are kept, but not run
+        # Pretend that state machines are running, so that their commands are kept. None is run.
+        core.state.has_runner = True
         while core.state.applied < core.log.last:
             core.state.apply(core.log.record(core.state.applied + 1), core.results)
             if core.state.applied % 4096 == 0:
@@ -74,7 +75,8 @@ def expire(Driver driver not None, uint64_t now_ms) -> None:
     driver.core.state.expire(now_ms, 0)
     while driver.core.state.overdue:
         driver.core.state.expire(now_ms, 0)
-    driver.core.state.clock.since_us = 0        # no more keys expire, so their TTLs stand still
+    # Stop the clock. The keys of a read-only store do not expire, so their TTLs must not run out.
+    driver.core.state.clock.since_us = 0
 
 
 def is_formed(Driver driver not None) -> bool:

@@ -42,7 +42,8 @@ cdef class Replay(Observer):
     cdef readonly Driver driver         # it has no files, and cannot run
     cdef Core core
     cdef readonly list jumps            # the revisions before and after each jump so far
-    cdef readonly uint64_t commands     # of state machines, applied while changes were observed
+    # The number of state machine commands that were applied while changes were observed.
+    cdef readonly uint64_t commands
     cdef uint64_t index                 # the entry before the position
     cdef uint64_t term
     cdef uint32_t crc
@@ -50,14 +51,16 @@ cdef class Replay(Observer):
     cdef Io io                          # reads the snapshot with `read`
     cdef object read
     cdef int64_t size
-    cdef object error                   # of a callback that was called where none can be raised
+    # The exception of a callback, kept for `raise_error` because its caller cannot raise.
+    cdef object error
 
     cdef object on_changes              # see `observe`
     cdef list prefixes
     cdef uint64_t since
     cdef list changes                   # not passed on yet
     cdef size_t changes_size
-    cdef uint64_t inside, outside       # the latest revisions with a change of each kind of key
+    # The latest revisions that changed a key inside and outside of `prefixes`.
+    cdef uint64_t inside, outside
 
     def __init__(self, uint64_t cluster):
         """Begin with the empty store at the start of a cluster's log."""
@@ -69,7 +72,8 @@ cdef class Replay(Observer):
         self.core.kv = KV()
         self.core.writes = Writes(0, 0, 0, 0, False)    # no entry is this process's own
         self.core.state = ReplicatedState(self.core.kv, self.core.writes)
-        self.core.state.has_runner = True               # their commands are kept, but not run
+        # Pretend that state machines are running, so that their commands are kept. None is run.
+        self.core.state.has_runner = True
         self.core.log.last_crc = chain_start(cluster)
         self.jumps = []
         self.changes = []

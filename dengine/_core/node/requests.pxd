@@ -43,7 +43,7 @@ cdef class Requests:
     cdef uint64_t sent_leader
     cdef uint64_t sent_link
     cdef uint64_t retention_ms              # how long results are kept under an Idempotency-Key
-    cdef public uint64_t max_results        # the number of them from which new keys are refused
+    cdef public uint64_t max_results        # new keys are refused once this many are kept
     cdef uint64_t keyed                     # index of this leader's last entry with such a key
     cdef uint64_t warn_due_us               # earliest time to report another refusal of a key
     cdef Renewals renewals                  # leader only

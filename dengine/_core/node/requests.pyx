@@ -34,7 +34,8 @@ cdef enum:
     READ_US = 1000000           # time allowed for draining the sockets after a pause
     HISTORY_SHARE = 8           # the history takes at most this fraction of a memory limit
     COPIES = 4                  # in-memory copies of a large command: log, item, frames to peers
-    # Two of these must not make a write on an idle connection late (_server/http/idempotency.py).
+    # Twice FULL_TICK_US must be too short to make a write on an idle connection late; see
+    # _server/http/idempotency.py.
     FULL_TICK_US = 8000000      # tick interval on a full disk while nothing expires
     WARN_US = 60000000          # interval between warnings of refused Idempotency-Keys
 
@@ -79,7 +80,8 @@ cdef class Requests:
             elif core.reads.waiting < self.waiting_reads and core.reads.bytes < self.waiting_bytes:
                 core.reads.add(waiter)
             elif (waiter.policy == RENEWAL and core.reads.waiting // 2 < self.waiting_reads
-                  and core.reads.bytes // 2 < self.waiting_bytes):  # so that leases do not expire
+                  and core.reads.bytes // 2 < self.waiting_bytes):
+                # Renewals may use twice the limits, so that a flood of reads lets no lease expire.
                 core.reads.add(waiter)
             else:
                 core.results.add_status(waiter, OVERLOADED)
@@ -100,7 +102,9 @@ cdef class Requests:
             return waiter.can_fail_over and waiter.policy != EVENTUAL
         if (core.raft.dropping and core.raft.leader and is_delete(waiter)
                 and self.space.fits_dropped()):
-            waiter.can_fail_over = False        # it can catch up; see Space.is_delete_blocked
+            # This follower drops entries, but has the space to catch up for a delete of its own. So
+            # it keeps the delete; see Space.is_delete_blocked.
+            waiter.can_fail_over = False
         return waiter.can_fail_over
 
     cdef int take_write(self, Waiter waiter, uint64_t now_us) except -1:
@@ -129,7 +133,8 @@ cdef class Requests:
     cdef bint replay_result(self, Waiter waiter) except -1:
         """Complete a retry whose first attempt is applied here. Return False for any other write.
 
-        With a commit of its own, no retry would succeed if a commit outlasts the proxy's timeout.
+        If a retry needed a commit of its own, none would succeed while commits take longer than the
+        proxy's timeout.
         """
         cdef Command c
         cdef Outcome outcome
@@ -173,10 +178,11 @@ cdef class Requests:
         return OK
 
     cdef int admit_key(self, const char *command, size_t n) noexcept:
-        """A refusal says that the write was not applied, so a retry must never get one.
+        """Refuse a new Idempotency-Key while the table of results is full.
 
-        The keys of entries that are not applied yet are not in the table. No more are appended
-        while it is full, so the wait for them lasts one commit.
+        A refusal says that the write was not applied, so a retry must never get one. Its first
+        attempt may be in an entry that is not applied yet, whose key is not in the table. No more
+        keys are appended while the table is full, so the wait for those entries lasts one commit.
         """
         cdef Core core = self.core
         cdef Command c
@@ -332,7 +338,8 @@ cdef class Requests:
         if clock.is_stale(now_us) and (clock.continuous or self.may_count(now_us)):
             # A continuous clock cannot stop, so its tick may use the space that deletes may use.
             self.append_tick(now_us, clock.continuous and self.core.prealloc.full)
-        if clock.is_stale(now_us):              # no tick, so the time since the last must not count
+        # If no tick could be appended, the time since the last one must not count.
+        if clock.is_stale(now_us):
             clock.stop()
         return 0
 
@@ -411,7 +418,8 @@ cdef class Requests:
         if not self.may_propose(now_us):
             return 0
         if core.raft.role == LEADER:
-            if core.writes.id:                  # session 0 never needs to resend
+            # Session 0 is that of a single node, which has no other leader to resend writes to.
+            if core.writes.id:
                 self.resend_if_needed(0)
             return self.propose_own(now_us)
         slot = self.leader_slot(now_us)
@@ -438,7 +446,8 @@ cdef class Requests:
                   and core.writes.refused(core.writes.unsent, True) != NULL):
                 core.results.add(waiter, refusal(core), 0)
             else:
-                break                           # cannot refuse: an earlier leader may have it
+                # The write waits. It cannot be refused if an earlier leader may have appended it.
+                break
         while self.has_next():
             prepare_clock(self, front(&self.backlog), now_us)
             status = OK if likely(self.is_fast_path()) else self.check_space()
@@ -475,7 +484,8 @@ cdef class Requests:
                 and only_deletes(command, len(command), True)):
             return check_space_for_deletes(core, len(command))
         if core.prealloc.full and not core.raft.is_majority_full():
-            return WAITING                      # it is about to step down for a node with space
+            # This leader is about to step down in favor of a node with space.
+            return WAITING
         return refusal(core) if refuses_data(core) else WAITING
 
     cdef int resend_if_needed(self, uint64_t link) except -1:

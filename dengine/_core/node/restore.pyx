@@ -188,7 +188,8 @@ cdef int recreate_meta(const Io *io, bytes directory, object setup, uint64_t ter
                        uint64_t start) except -1:
     cdef Meta meta = Meta()
     cdef bytes path = directory + b"/meta"
-    io.rename(io.ctx, path, path + b".lost")    # it may be missing
+    # The result is ignored, because the old file may be missing.
+    io.rename(io.ctx, path, path + b".lost")
     meta.state.sequence = start + MAX_UNSEEN_SAVES
     meta.state.term = term
     meta.state.vote = setup.node

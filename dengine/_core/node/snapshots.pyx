@@ -65,12 +65,14 @@ cdef class Snapshots:
         cdef uint64_t index = core.state.applied
         if self.on_snapshot is None or index < core.raft.config_index or (
                 core.raft.config_index == 0 or core.transfer.loader is not None):
-            return 0                            # a download might have the same file name
+            # A downloaded snapshot that is being loaded might have the same file name as this one.
+            return 0
         if core.raft.version != core.raft.saved:
             return 0                            # save the term before its snapshot
         if (not core.background.idle()
                 and self.next_snapshot() + NEW_FILE > core.prealloc.budget.refresh()):
-            return 0                            # obsolete files are still being deleted
+            # The snapshot does not fit yet, but obsolete files are still being deleted.
+            return 0
         memset(&h, 0, sizeof(h))
         h.cluster = core.meta.state.cluster
         h.incarnation = core.meta.state.incarnation
@@ -80,7 +82,8 @@ cdef class Snapshots:
         invariant(h.term <= core.raft.saved_term, "a term is saved before its snapshot is written")
         try:
             h.last_crc = core.log.crc_at(index)
-        except StorageError:                    # bad block; retry at a later entry
+        except StorageError:
+            # The entry is in a bad block of the disk. Try again at a later entry.
             return 0
         core.checkpoint.begin(&h, core.kv, engine_encode(self.membership.newest(), core.state),
                               core.state.idempotency.pin(), core.log.bytes_written,
@@ -96,11 +99,13 @@ cdef class Snapshots:
         cdef Work work
         while self.unstarted:
             work = self.unstarted.pop(0)
-            if work.ended or self.on_snapshot is None:      # closed in the meantime
+            # The node may have been closed since the work was queued.
+            if work.ended or self.on_snapshot is None:
                 continue
             try:
                 self.on_snapshot(work)
-            except BaseException:               # from a signal handler; it may not have started
+            except BaseException:
+                # A signal handler may have raised before the thread started, so keep the work.
                 self.unstarted.append(work)
                 raise
         return 0
@@ -143,7 +148,9 @@ cdef class Snapshots:
         self.unreadable = max(self.unreadable, to)
         if self.unreadable <= core.raft.terms.base:
             return 0
-        if core.checkpoint.base.index <= self.unreadable:   # the CRC chain needs an intact entry
+        # The snapshot must end after the unreadable entries, because the CRC chain of the next
+        # append starts from its last entry.
+        if core.checkpoint.base.index <= self.unreadable:
             return self.request_newer()
         return core.raft.compact(core.checkpoint.base.index)
 
@@ -282,7 +289,9 @@ cdef class Snapshots:
                 core.flusher.hurry()
                 return 0
             if loader.kv is None and core.checkpoint.writer is not None:
-                return 0                        # its pin keeps the old store in memory
+                # Wait for the snapshot that is being written, whose pin keeps the old store in
+                # memory.
+                return 0
             hold_readers(core.table)
             if loader.kv is None:
                 self.load_in_place(loader)

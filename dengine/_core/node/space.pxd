@@ -64,9 +64,10 @@ cdef class Space:
 
 # Return whether a leader refuses new data because of the members' disks or memory.
 cdef bint refuses_data(Core core) noexcept
-cdef int refusal(Core core) noexcept        # the Status for a write that they have no room for
+cdef int refusal(Core core) noexcept        # the Status for a write that finds no room
 cdef bint is_lasting(Core core) noexcept
-# Return OK, WAITING or NO_SPACE for n bytes of deletes when the full log has no segment left.
+# Return OK, WAITING or `Core.shortage_status` for n bytes of deletes when the full log has no
+# segment left.
 cdef int check_space_for_deletes(Core core, size_t n) except -1
 cdef bint is_delete(Waiter waiter) except -1
 cdef bint accepts_when_full(Core core, const char *command, size_t n) noexcept      # private
@@ -99,7 +100,8 @@ cdef inline int drop_if_full(Core core, Space space, const Queue *backlog, Messa
         or space.is_delete_blocked(backlog, size or space.dropped_bytes))
     cdef bint cut = core.raft.conflicts(m)
     if needed and core.raft.dropping and space.fits_dropped():
-        core.raft.dropping = False              # the leader will resend them
+        # Stop reporting DROPPED, so that the leader resends the dropped entries.
+        core.raft.dropping = False
     if m.count == 0 or not (cut or m.index + m.count > core.raft.last):
         return 0
     if not core.log.can_append(size, cut) and not (

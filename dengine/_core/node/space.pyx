@@ -39,10 +39,13 @@ cdef class Space:
         if disk_space != SPACE_AMPLE and core.raft.disk_space == SPACE_AMPLE:
             core.prealloc.full_count += 1
             self.full_us = now_us
-            if core.prealloc.has_full_disk():       # not for a lack of descriptors
+            # The log is also full for lack of descriptors or memory, which deleting an older
+            # snapshot would not cure.
+            if core.prealloc.has_full_disk():
                 core.checkpoint.keep_newest_only()
-            core.prealloc.budget.due_us = 0         # a snapshot may free space
-            core.checkpoint.retry_us = 0            # even if the last one failed
+            # A snapshot may free space, so consider one at once, even if the last one failed.
+            core.prealloc.budget.due_us = 0
+            core.checkpoint.retry_us = 0
         if disk_space == SPACE_NONE and core.single_node:
             self.retract(has_renewals)
         # Delay the warning, because a snapshot may free space in a moment.
@@ -50,7 +53,8 @@ cdef class Space:
                 not core.prealloc.full or now_us > self.full_us + FULL_RETRY_US):
             self.full_reported = core.prealloc.full
             core.warnings.append(f"{fsdecode(core.prealloc.directory)}: {space_report(core)}")
-        if core.single_node and disk_space > SPACE_RESERVE:     # it must stay leader regardless
+        # A single node must stay leader however full its disk is, since no other can take over.
+        if core.single_node and disk_space > SPACE_RESERVE:
             disk_space = SPACE_RESERVE
         return core.raft.set_disk_space(disk_space)
 
@@ -69,7 +73,7 @@ cdef class Space:
 
     # ----------------------------------------------------------------------------------- snapshots
     cdef bint needs_space(self, uint64_t now_us) except -1:
-        """A single node's log needs space too when it nears its bound."""
+        """A snapshot is also due when a single node's log nears its documented maximum size."""
         cdef Core core = self.core
         cdef Budget budget = core.prealloc.budget
         cdef uint64_t next = self.snapshots.next_snapshot()
@@ -78,18 +82,22 @@ cdef class Space:
         if core.checkpoint.writer is not None:
             written = min(next, core.checkpoint.writer.size)
         budget.floor = 0 if core.single_node else <uint64_t>IN_FLIGHT
+        # The margin includes the entries that are not applied yet, since they will become data too.
         budget.reserve(next - written,
                        segment + core.log.segments.bytes_after(core.state.applied),
                        core.checkpoint.writer is None and core.background.idle(),
-                       core.log.bytes_written, now_us)     # unapplied entries will become data too
+                       core.log.bytes_written, now_us)
         if core.prealloc.full:
             budget.due_us = now_us + FULL_CHECK_US
             if budget.free > was_free and not core.prealloc.dropping_reserve:
                 core.prealloc.retry_us = 0              # space was freed, so the log can retry now
         if core.prealloc.has_full_disk() or budget.rejected_record:
-            core.checkpoint.keep_newest_only()          # the past goes first
+            # The older snapshot and its log are the first to go when space is short.
+            core.checkpoint.keep_newest_only()
         if core.single_node and core.state.applied < core.checkpoint.replayed:
-            budget.due_bytes = 0                        # decide before it serves; see is_starting
+            # A single node completes an overdue snapshot before it serves (see status.is_starting),
+            # so it checks again in every step of the replay.
+            budget.due_bytes = 0
         if (core.checkpoint.writer is not None or now_us < core.checkpoint.retry_us
                 or core.state.applied <= core.checkpoint.base.index
                 or core.state.applied < min(core.checkpoint.replayed, core.log.last)):
@@ -134,7 +142,7 @@ cdef class Space:
         return 0
 
     cdef int help_full_followers(self, uint64_t now_us) except -1:
-        """Send a new snapshot to a follower with a full disk, if it is under half of its backlog.
+        """Send a full follower a new snapshot, if that is less than half of what it is missing.
 
         Such a follower cannot reach the deletes that come after the entries that it dropped.
         """
@@ -199,21 +207,29 @@ cdef bint accepts_when_full(Core core, const char *command, size_t n) noexcept:
 
 
 cdef bint refuses_data(Core core) noexcept:
-    """A leader that alone is short of memory goes on, as it would have to as a follower.
+    """A leader that is the only node short of memory still accepts data.
 
-    The exception is the time of a snapshot, which keeps every value that is overwritten.
+    Stepping down would not help it, since a follower has to apply the same writes. The exception is
+    while it writes a snapshot, whose pin keeps every value that is overwritten.
     """
     return core.raft.no_space() or (core.memory.critical and core.checkpoint.writer is not None)
 
 
 cdef int refusal(Core core) noexcept:
-    """Peers do not say whether their disk or their memory is full, but have the same data."""
+    """Guess from this node's own memory which shortage to report.
+
+    Peers do not say whether their disk or their memory is full. But they hold the same data, so
+    this node's memory is probably nearly full if theirs is.
+    """
     return NO_MEMORY if core.memory.nearly_full and not core.prealloc.full else (
         core.shortage_status())
 
 
 cdef bint is_lasting(Core core) noexcept:
-    """Return False if only this leader lacks space, which ends when it steps down."""
+    """Return whether a lack of space would outlast this leader.
+
+    If only the leader lacks space, it steps down, and its successor can take the write.
+    """
     return core.raft.is_majority_full() or not (core.prealloc.full or refuses_data(core))
 
 

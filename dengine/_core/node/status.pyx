@@ -266,7 +266,9 @@ def restart_files(Driver driver not None) -> list:
             break
         names = ["meta", f"snapshot/{snapshot_name(index)}"] if index else ["meta"]
         i = 0
-        while i < core.log.segments.count - core.prealloc.renaming:     # other threads may run
+        # Other threads may run during a call and change the segments, so read their count anew in
+        # each iteration.
+        while i < core.log.segments.count - core.prealloc.renaming:
             s = core.log.segments.live[i]
             if s.count and s.first + s.count - 1 > index:
                 names.append(f"log/{segment_name(s.epoch)}")
@@ -278,7 +280,8 @@ def restart_files(Driver driver not None) -> list:
 def writable_files(Driver driver not None) -> list:
     """Return the files that the log is writing, or has prepared for that."""
     cdef Core core = driver.core
-    cdef list epochs = []                       # first, since other threads may run during a call
+    # Collect all epochs before naming any, since other threads may run during a Python call.
+    cdef list epochs = []
     if core.log.segments.count and not core.prealloc.renaming:
         epochs.append(core.log.segments.active().epoch)
     if core.prealloc.prepared != NULL:
@@ -296,7 +299,8 @@ def term_starts(Driver driver not None) -> list:
         return []
     starts = [(terms.term[i], terms.start[i]) for i in range(
         terms.count - min(terms.count, <size_t>MAX_TERM_STARTS), terms.count)]
-    if core.raft.role != LEADER or terms.last_term() != core.raft.term:     # no entry in it yet
+    if core.raft.role != LEADER or terms.last_term() != core.raft.term:
+        # The term in which this node will write has no entry yet.
         starts.append((NEXT_TERM, terms.last + 1))
     return [(terms.base_term, terms.base), *starts]
 
