@@ -40,7 +40,8 @@ cdef object running_loop_marker():
 
 cdef object running_loop():
     global get_running_loop
-    if get_running_loop is None:                # a Store loads this module, but not asyncio
+    # Look it up on first use, because a Store loads this module and must not import asyncio.
+    if get_running_loop is None:
         get_running_loop = later.asyncio.get_running_loop
     try:
         return get_running_loop()
@@ -160,7 +161,8 @@ cdef class PendingFuture:
 
     cdef bint finish(self, object value) except -1:
         if self.delegate is not None:
-            if not self.delegate.done():            # done means cancelled
+            # The delegate is already done if the caller has cancelled it.
+            if not self.delegate.done():
                 self.delegate.set_result(value)
             return False
         if not self.pending:
@@ -254,7 +256,8 @@ def run_callbacks(list futures):
     try:
         for i in range(len(futures)):
             (<PendingFuture?>futures[i]).run_callback()
-    except BaseException:                       # this stops the loop, which may be restarted
+    except BaseException:
+        # The exception stops the loop. It may be run again, and must then call the rest.
         futures[i].get_loop().call_soon(run_callbacks, futures[i + 1:])
         raise
 

@@ -176,7 +176,8 @@ cdef class Rewind:
             if self.ended or size > STEP_BYTES:
                 break
             self.at.offset += e.size
-            ahead = <uintptr_t>e + PREFETCH_EDITS * e.size      # neighbours often have equal sizes
+            # Guess where a later edit is, since neighbouring edits often have equal sizes.
+            ahead = <uintptr_t>e + PREFETCH_EDITS * e.size
             prefetch(<void *>ahead)
             prefetch(<void *>(ahead + sizeof(Edit)))            # its key
             if compare_key(e, low) < 0 or high is not None and compare_key(e, high) >= 0:

@@ -166,7 +166,8 @@ cdef object submit_read(EngineBase engine, StateRead call, object consistency, o
     core = engine.core
     if core.may_read(call.policy):
         value = call.reader(call, core)
-        if core.may_read(call.policy):          # the process may have been paused meanwhile
+        # Check again, since the leader lease may have run out if the process was paused meanwhile.
+        if core.may_read(call.policy):
             return done_future(engine.mailbox().loop, value)
     return engine.begin(call, timeout)
 

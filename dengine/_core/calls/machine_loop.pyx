@@ -80,7 +80,8 @@ def look_ahead(MachineLog log not None, verdicts) -> None:
             confirmed = verdicts.confirmed
     while confirmed < number and (is_internal(log.commands[confirmed - log.state_number])
                                   or confirmed + 1 in verdicts.failed):
-        confirmed += 1                          # these need no confirmation
+        # Internal commands and those that are known to have failed need no confirmation.
+        confirmed += 1
     verdicts.read = number
     verdicts.confirmed = confirmed
 
@@ -90,7 +91,9 @@ def is_only_success(MachineLog log not None, uint64_t read, bytes key not None) 
     if log.released != read + 1 or read < log.state_number:
         return False
     cdef bytes command = log.commands[read - log.state_number]
-    return command[1:1 + command[0]] == key and command.endswith(b"\x90\x90")    # two empty lists
+    # The record ends with its lists of refused and failed commands. In MessagePack, 0x90 is an
+    # empty list.
+    return command[1:1 + command[0]] == key and command.endswith(b"\x90\x90")
 
 
 def release(held, uint64_t settled, results, loop, deliver) -> None:
@@ -113,7 +116,9 @@ def pop_settled(dict results not None, uint64_t settled) -> list:
 
     Other threads add and remove waiters. Unlike Python code, this holds the GIL throughout.
     """
-    cdef list numbers = [], waiters = []        # first, as they can start a collection
+    # Create both lists before the loop, since allocating one can start a garbage collection, whose
+    # finalizers may release the GIL.
+    cdef list numbers = [], waiters = []
     for number in results:
         if <uint64_t>number > settled:
             break

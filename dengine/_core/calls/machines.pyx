@@ -28,7 +28,7 @@ cdef class MachineCall(AsyncCall):
         cdef Driver driver = self.mailbox.driver
         if outcome.status == OK:                # the runner resolves the future
             self.futures[outcome.number] = self.future
-            # The command may have run already.
+            # The command may have run already, so notify the runner again to resolve the future.
             if unlikely(outcome.number <= driver.core.state.machine_log.released):
                 driver.on_commands()
             return 0

@@ -37,13 +37,13 @@ cdef class Queue:
     cdef readonly size_t waiting        # futures in `waiters`, including cancelled ones
     cdef dict waiters                   # by kind, a deque of PendingFutures; none is empty
     cdef object kinds                   # a deque of its keys, in the order of their slices
-    cdef LoopState loop_state           # only while there are waiters, as it keeps the loop
+    cdef LoopState loop_state           # None without waiters, since it keeps the loop alive
     cdef object context                 # empty, so that `serve` keeps no request alive
     cdef double ends_s                  # when the current share is used up; 0 until it begins
     cdef double served_s                # when `serve` last left waiters behind, or else 0
     cdef double slice_s                 # what the first of `kinds` has used of its slice
-    cdef bint is_scheduled              # `serve` is
-    cdef bint is_serving                # so the running code has its turn
+    cdef bint is_scheduled              # a call of `serve` is scheduled
+    cdef bint is_serving                # `serve` is running a waiter, which has its turn
 
     def __cinit__(self, double share_s=0.004):
         self.share_s = share_s
@@ -89,7 +89,8 @@ cdef class Queue:
         """Run the waiters for their share. Then new work has its share again."""
         cdef double now = now_s(), left_s
         cdef double rest_s = now - self.served_s if self.served_s else 0
-        # Half, because the rest includes the reading and writing for this queue's own requests.
+        # The waiters get half of the time that the rest of the iteration took. It is only half
+        # because that time includes the reading and writing for this queue's own requests.
         left_s = min(max(rest_s / 2, self.share_s * SHORTEST), self.share_s * LONGEST)
         self.ends_s = now + left_s
         self.is_scheduled = False

@@ -18,7 +18,7 @@ cdef class Call(Waiter):
     # One blocking write. `wakeup` is posted when it finishes, or when its thread should drive.
     cdef bint finished
     cdef bint sleeping              # its thread may be blocked on `wakeup`
-    cdef bint has_timeout           # so its thread must not block in an fsync
+    cdef bint has_timeout           # if set, its thread must not block in an fsync
     cdef Outcome outcome
     cdef sem_t wakeup
 
@@ -31,7 +31,8 @@ cdef class LocalStore(WriteCalls):
     cdef bint is_read_only
     cdef bint syncs             # DiskFirst: each write waits for the disk
     cdef uint64_t check_due_us  # when a write next calls `_after_write`
-    cdef object idle_revision   # the revision before the first waiting write since then, or None
+    # The revision before the first write that had to wait after `check_due_us`, or None.
+    cdef object idle_revision
     cdef public bint _ticking   # a background thread runs steps; see `needs_ticks`
     cdef object active_call     # the Call whose thread drives and waits for the flusher
     cdef unsigned long active_thread    # that thread's ID

@@ -53,7 +53,7 @@ cdef enum:
     MAX_IDLE_STEPS = 4          # steps without progress before the thread sleeps
 
 cdef double TICK_S = 0.02       # interval between steps while a caller waits for a tick
-cdef bint HAS_SEMAPHORES = not PORTABLE     # macOS has no unnamed ones
+cdef bint HAS_SEMAPHORES = not PORTABLE     # macOS has no unnamed semaphores
 cdef uint64_t FOREVER = 0xFFFFFFFFFFFFFFFF
 cdef dict OUTCOME_NAMES = names_by_status(Status.__members__)           # Status -> outcome name
 
@@ -219,7 +219,8 @@ cdef class LocalStore(WriteCalls):
         self.driver.submit(call)
         self._step()
         while not call.finished:
-            time.sleep(TICK_S)                      # gevent switches here
+            # Sleep through Python, so that gevent can switch to another greenlet.
+            time.sleep(TICK_S)
             if unlikely(self.forked):
                 self.raise_unusable()
             self._step()
@@ -352,7 +353,9 @@ cdef class LocalStore(WriteCalls):
                 PyErr_CheckSignals()
                 if (call.has_timeout and not call.finished and self.usable
                         and self.core.io.now_us(self.core.io.ctx) >= call.deadline_us):
-                    self._step()                # the driving thread may be blocked in an fsync
+                    # The driving thread may be blocked in an fsync, so run the step that expires
+                    # this call here.
+                    self._step()
         finally:
             self.core.flusher.kick()
             if self.active_call is None and self.waiting:
@@ -365,7 +368,8 @@ cdef class LocalStore(WriteCalls):
         cdef uint64_t applied = 0
         cdef int idle = 0
         while not call.finished:
-            if unlikely(self.forked):           # forked in a signal handler: no flusher here
+            # A signal handler may have forked, and the child has no flusher thread to wait for.
+            if unlikely(self.forked):
                 self.raise_unusable()
             worker = self.core.prealloc.blocking_worker()
             flusher_busy = worker is not None and not self.core.flusher.is_drained()
@@ -432,7 +436,8 @@ cdef class LocalStore(WriteCalls):
 
 cdef inline int find(LocalStore store, object key, const Item **item) except -1:
     """Set `item` to the key's item (borrowed until the next change), or to NULL."""
-    if type(key) is bytes:                      # needs no new reference
+    # A key that is already bytes needs no conversion, and so no new reference.
+    if type(key) is bytes:
         return find_bytes(store, <bytes>key, item)
     return find_bytes(store, text(key), item)
 
@@ -445,7 +450,8 @@ cdef inline int find_bytes(LocalStore store, bytes key, const Item **item) excep
 
 cdef inline Call set_key(LocalStore store, bytes key, bytes value):
     cdef Call call = next_call(store)
-    check_usable(store)                         # no Python code runs between this and the write
+    # Check last, so that no Python code can close the store between the check and the write.
+    check_usable(store)
     store.core.kv.hint(key, PyBytes_GET_SIZE(value))
     run_call(store, call, PUT, encode_put(key, value), FOREVER)
     return call

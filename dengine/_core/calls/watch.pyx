@@ -72,7 +72,8 @@ cdef class ThreadWatcher(Watcher):
             return self.next_event(FOREVER if self.timeout_us == FOREVER
                                    else now + self.timeout_us)
         finally:
-            self.wake()                             # another thread may have events to read
+            # Wake the other threads that wait on this watch, since events may be left for them.
+            self.wake()
 
     cdef object next_event(self, uint64_t until_us):
         cdef object event
@@ -101,7 +102,8 @@ cdef class ThreadWatcher(Watcher):
         lock.acquire()
         self.sleepers.append(lock)
         try:
-            if self.is_waiting:                     # unless it was woken meanwhile
+            # Do not block if the watch was woken before the lock was in `sleepers`.
+            if self.is_waiting:
                 lock.acquire(True, min(until_us - now, <uint64_t>POLL_US) / 1e6)
         finally:
             if lock in self.sleepers:
@@ -127,7 +129,9 @@ cdef class TaskWatcher(Watcher):
         self.begin(engine.core.watchers, None if key is None else text(key), bound(prefix),
                    bound(start), bound(end), detail, since)
         if engine.core.raft.announced > engine.core.raft.commit and not engine.core.raft.watched:
-            engine.driver.resume()                  # to ask the leader for that commit
+            # The new watch may be waiting for entries that this node has acknowledged, but does not
+            # know to be committed. A step asks the leader for that commit.
+            engine.driver.resume()
 
     @property
     def closed(self):
@@ -169,7 +173,8 @@ cdef class TaskWatcher(Watcher):
         waiter = (box, pending_future(box.loop_state))
         if self.engine.driver.on_results is None:
             self.engine.driver.on_results = self.engine.mailboxes.flush
-        # Other threads may have run so far, and none does from here on.
+        # Other threads may have run up to here and closed the engine or the watch, so check again.
+        # None runs between this check and the registration of the waiter.
         self.engine.check()
         if self.registry is None or not self.wait():
             return None

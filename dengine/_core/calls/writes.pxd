@@ -3,7 +3,9 @@ from libc.stdint cimport uint8_t
 
 from dengine._core.base.interfaces cimport unlikely
 
-cdef bint has_forked            # since the last call; uWSGI forks without telling Python
+# Whether the process was forked since the last `check_fork`. A pthread_atfork handler sets it,
+# because uWSGI forks without running Python's hooks.
+cdef bint has_forked
 
 cdef int handle_fork() except -1
 

@@ -183,7 +183,8 @@ def add(key, n=1, ttl=None):
 
 
 def sum_result(raw):
-    return <int64_t><uint64_t>(<tuple>raw)[2]   # unsigned in the core
+    # The core reports the sum as an unsigned number, but it can be negative.
+    return <int64_t><uint64_t>(<tuple>raw)[2]
 
 
 def lock(key, value, lease, ttl):
@@ -208,7 +209,8 @@ def batch(command, if_revisions, fence):
             raise_failed_compare(raw, fence, list(expected.items()))
         return raw[1]
 
-    expected = dict(if_revisions)               # the caller may change its own meanwhile
+    # Copy the conditions, since the caller may change its dict before the result arrives.
+    expected = dict(if_revisions)
     return Write(txn_builder.build_batch(command, expected, fence_of(fence)), result)
 
 
