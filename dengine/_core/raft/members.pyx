@@ -129,7 +129,8 @@ cdef int64_t assign_slots(Members *now, const Members *next, uint64_t own,
         now.flags[i] = 0
     if slot_in(now, own) < 0:
         allocate_slot(now, own, incarnation)
-    for i in range(next.count):                 # existing members first, so they keep their slots
+    # Existing members are placed first, so that they keep their slots.
+    for i in range(next.count):
         slot = slot_in(now, local_id(next, i, own, incarnation))
         if slot >= 0:
             copy_member(now, slot, next, i)
@@ -226,6 +227,8 @@ cdef int leave_joint(Members *m) except -1:
     cdef int i
     for i in range(m.count):
         if m.flags[i] & VOTER_OLD and m.flags[i] & LEARNER:
-            m.incarnation[i] = 0                # being replaced: its data directory is gone
+            # This member is being replaced, so its data directory is gone. Incarnation 0 lets an
+            # empty directory take its place.
+            m.incarnation[i] = 0
         m.flags[i] &= ~VOTER_OLD
     return 0

@@ -22,13 +22,15 @@ cdef bint has_window(const Progress *p) noexcept:
         return False
     if p.state == PROBE:
         return p.frames == 0
-    # A heartbeat takes entries along, or on a slow disk they would wait for a third sync.
+    # A heartbeat carries entries even if all frames of the window are in flight. On a slow disk,
+    # they would otherwise miss the follower's next sync and wait for the one after it.
     return (p.frames < WINDOW_FRAMES or p.due) and p.bytes < WINDOW_BYTES
 
 
 cdef void in_flight(Progress *p, uint64_t count, uint64_t size) noexcept:
     cdef uint32_t newest
-    if p.frames < WINDOW_FRAMES:                # otherwise it counts as part of the newest frame
+    # If the ring buffer is full, this append is counted as part of the newest frame.
+    if p.frames < WINDOW_FRAMES:
         p.frame_bytes[(p.frame_first + p.frames) % WINDOW_FRAMES] = 0
         p.frames += 1
     newest = (p.frame_first + p.frames - 1) % WINDOW_FRAMES
@@ -40,6 +42,7 @@ cdef void in_flight(Progress *p, uint64_t count, uint64_t size) noexcept:
 
 cdef void acknowledged(Progress *p, uint64_t index) noexcept:
     p.match = max(p.match, index)
+    # The follower may have entries beyond `next`, for example after installing a snapshot.
     if p.next <= p.match:
         p.next = p.match + 1
         if p.state == SNAPSHOT:

@@ -43,6 +43,7 @@ cdef int voters_below(const Config *c, uint64_t node) noexcept nogil:
 
 cdef bint sole_voter(const Config *c, uint64_t node) noexcept nogil:
     cdef int slot = slot_of(c, node)
+    # In a joint configuration, the outgoing voters still have a say.
     return slot >= 0 and c.outgoing == 0 and c.voters == slot_bit(slot)
 
 
@@ -50,10 +51,12 @@ cdef uint64_t half_value(uint32_t half, int count, const uint64_t *value) noexce
     """Return the largest value that a majority of the slots in `half` has reached."""
     cdef uint64_t sorted[MAX_MEMBERS]
     cdef int n = 0, i, j
-    if half == 1:                               # fast path for a single-node cluster
+    # Fast paths: a single node, and three nodes, of which a majority has reached the median.
+    if half == 1:
         return value[0]
-    if half == 0b111:                           # and for three nodes: the median
+    if half == 0b111:
         return max(min(value[0], value[1]), min(max(value[0], value[1]), value[2]))
+    # Sort the values in descending order. The first n // 2 + 1 of them are then a majority.
     for i in range(count):
         if has_slot(half, i):
             j = n
@@ -70,6 +73,8 @@ cdef uint64_t quorum_value(const Config *c, const uint64_t *value) noexcept nogi
     if c.outgoing == 0:
         return new
     cdef uint64_t old = half_value(c.outgoing, c.count, value)
+    # A joint configuration needs a majority of each half. Otherwise the old and the new voters
+    # could each decide on their own, and elect two leaders or commit different entries.
     return new if new < old else old
 
 

@@ -105,14 +105,15 @@ cdef class Raft:
     cdef uint64_t election_due_us
     cdef uint64_t vote_version              # the vote counts, and the timer runs, once it is saved
     cdef uint64_t voted_us
-    cdef int candidacies                    # since it last knew a leader; they back off
+    # Campaigns since this node last knew a leader. The more there were, the longer it waits.
+    cdef int candidacies
     # All voters of a new cluster are connected, so its first election is retried after this time,
     # plus as much at random. It starts at a heartbeat, and doubles up to the election timeout.
     cdef uint64_t first_retry_us
     cdef uint32_t votes                     # slots that granted their vote
     cdef uint32_t recovering_votes          # the subset of `votes` from recovering nodes
     cdef uint64_t leader_lost               # the leader whose connection was reset, or 0
-    cdef uint64_t elections                 # counters
+    cdef uint64_t elections                 # campaigns begun, not counting pre-votes
     cdef uint64_t steps_down
 
     # Ready: work for the driver. `clear_ready` drops the messages and the grants.
@@ -182,8 +183,10 @@ cdef class Raft:
     cdef int set_memory_full(self, bint full) except -1
     # Return whether this disk is full, or too many nodes are for a quorum. Proposals then stop.
     cdef bint no_space(self) noexcept
-    cdef bint is_majority_full(self) noexcept               # so no other leader would have space
-    cdef uint64_t stored_by_others(self) noexcept           # by a quorum without this leader
+    # Return whether too many nodes are full for a quorum, so that another leader would not help.
+    cdef bint is_majority_full(self) noexcept
+    # Return the highest index that is durable on a quorum of connected peers, without this leader.
+    cdef uint64_t stored_by_others(self) noexcept
     cdef uint64_t best_transfer_target(self) noexcept       # 0: none
     cdef bint is_removed(self) noexcept                     # this node's removal is committed
     cdef bint conflicts(self, const Message *m) noexcept    # accepting m would truncate the log

@@ -54,7 +54,8 @@ cdef class Terms:
         run = self.find(to)
         self.base_term = self.term[run]
         self.base = to
-        if run + 1 == self.count or self.start[run + 1] > to + 1:       # keep the rest of the run
+        # If the run continues after `to`, the rest of it is kept.
+        if run + 1 == self.count or self.start[run + 1] > to + 1:
             self.start[run] = to + 1
         else:
             run += 1

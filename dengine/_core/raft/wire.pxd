@@ -71,7 +71,7 @@ cdef enum FrameKind:            # 2 to 6, and 16, are raft's MessageKind
 cdef enum:
     LEASE_READ = 1              # flag of FRAME_READ
     DISK_FULL = 1               # flag of FRAME_REFUSED: no disk space (default: not the leader)
-    TABLE_FULL = 2              # the same: no room for new Idempotency-Keys
+    TABLE_FULL = 2              # flag of FRAME_REFUSED: no room for new Idempotency-Keys
     RECEIVING = 1               # flag of FRAME_PING
     PIPELINED = 1               # flag of FRAME_OFFER: without it, 0.10 fetches one piece at a time
     BULK = 1                    # flag of FRAME_HELLO
