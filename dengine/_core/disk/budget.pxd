@@ -24,7 +24,8 @@ cdef class Budget:
     cdef uint64_t due_us        # or at this time
     cdef uint64_t reserved      # bytes for the rest of the next snapshot, plus a margin
     cdef uint64_t short_since_us    # since when that snapshot has not fit, or 0
-    cdef bint gave_up           # it has not fit for too long, so the log may use its space
+    # The snapshot has not fit for too long, so the log may use the space reserved for it.
+    cdef bint gave_up
     cdef uint64_t floor         # bytes kept free even then, for entries in flight
     cdef bint rejected_record   # a large record was rejected; a snapshot may free space for it
 

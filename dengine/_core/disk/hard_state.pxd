@@ -103,7 +103,7 @@ cdef class Meta:
     cdef uint64_t start                 # sequence of this run's first save; 0: not yet
     cdef PeerStarts peers
     cdef uint64_t skipped_to            # the last sequence that this run has skipped; 0: none yet
-    cdef bint is_skip_saved             # in both slots, so peers may be told
+    cdef bint is_skip_saved             # the skip is in both slots, so peers may be told
     cdef bint is_unsaved                # `peers` or `skipped_to` has changed since the last save
     cdef HardState hard                                 # for the flusher
     cdef bytes path

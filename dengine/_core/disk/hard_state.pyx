@@ -86,7 +86,8 @@ cdef class Meta:
         self.path = directory + b"/meta"
         self.fd = io.open(io.ctx, self.path, O_RDWR | O_CLOEXEC | O_NOFOLLOW, 0)
         self.check(-self.fd if self.fd < 0 else 0, "opened")
-        self.check(-io.fdatasync(io.ctx, self.fd), "synced")    # so that we read what is on disk
+        # Sync the file and drop it from the page cache, so that the read shows what is on disk.
+        self.check(-io.fdatasync(io.ctx, self.fd), "synced")
         io.unshare(io.ctx, self.fd, 0, sizeof(pages))
         io.drop(io.ctx, self.fd, 0, sizeof(pages))
         memset(pages, 0, sizeof(pages))
@@ -119,7 +120,9 @@ cdef class Meta:
             memset(&self.peers, 0, sizeof(PeerStarts))
         if not self.read_only and (
                 faults[1 - best] or slots[1 - best].sequence != self.state.sequence):
-            self.write(pages + best * PAGE, 1 - best)       # a save must start from two valid slots
+            # Repair the other slot. A save overwrites one slot at a time, and survives a torn write
+            # only if it starts from two valid ones.
+            self.write(pages + best * PAGE, 1 - best)
         memcpy(self.hard.page, pages + best * PAGE, PAGE)
         return self.init_hard_state()
 
@@ -210,7 +213,8 @@ cdef class Meta:
 
     cdef str cache_loss_reason(self, const char *boot_id, uint64_t mount, int cache_state):
         """Return why the page cache may be lost after an unclean shutdown, or None if intact."""
-        if cache_state == CACHE_INTACT or self.start:   # or this run has just created the file
+        # If `start` is already set, this run has just created the file, so nothing can be lost.
+        if cache_state == CACHE_INTACT or self.start:
             return None
         if cache_state == CACHE_UNTRACKED:
             return "it was not shut down, and this system cannot tell whether the power failed"
@@ -218,7 +222,9 @@ cdef class Meta:
             return "the boot id changed: the machine or its container was restarted"
         if cache_state < 0 or self.extension.magic == 0:
             return None
-        if mount and mount == self.extension.mount:     # the inode was only evicted
+        # The file system is still mounted, so the kernel has only evicted the inode, and with it
+        # the cache state.
+        if mount and mount == self.extension.mount:
             return None
         return "its file system was remounted"
 
@@ -228,7 +234,8 @@ cdef class Meta:
 
     cdef int mark_outdated(self, uint64_t witness) except -1:
         self.refusal.witness = witness
-        return self.mark_recovering()           # which an earlier release understands too
+        # An earlier release does not know this refusal, but does honor the recovering flag.
+        return self.mark_recovering()
 
     cdef int set_rivals(self, list nodes) except -1:
         cdef int i
@@ -257,7 +264,8 @@ cdef class Meta:
         except StorageError:
             if not is_disk_full(self.error):
                 raise
-            return 0                        # the next start sees an unclean shutdown
+            # A full disk must not make the shutdown fail. The next start treats it as unclean.
+            return 0
 
     cdef char *page(self, uint64_t term, uint64_t vote) except NULL:
         cdef char *page = <char *>malloc(PAGE)

@@ -146,7 +146,9 @@ cdef int sync(Job *job, const Io *io) noexcept nogil:
         if written.epoch == job.position.epoch:
             job.position = written
             job.from_us = start
-        else:                                       # the log rolled and queued a full sync
+        else:
+            # The log has moved on to a new segment, and has queued a full sync of this one. This
+            # job has nothing left to do.
             job.kind = 0
             return 0
     if job.position.epoch < epoch:
@@ -156,7 +158,8 @@ cdef int sync(Job *job, const Io *io) noexcept nogil:
     # The name of a new segment may not be durable yet.
     if job.position.epoch > max(epoch, load_acquire(&m.dir_synced_epoch)):
         error = FAILPOINT(b"flush.name") or sync_directory(m.log_dir, io)
-        if error == EMFILE or error == ENFILE:      # the sync never started
+        # Without a descriptor, the directory's sync never started, so it is safe to retry.
+        if error == EMFILE or error == ENFILE:
             store_release(&m.stuck, error)
     marked = m.fresh
     if marked and error == 0:
@@ -168,9 +171,12 @@ cdef int sync(Job *job, const Io *io) noexcept nogil:
         error = FAILPOINT(b"flush.sync") or -io.fdatasync(io.ctx, job.fd)
         job.took_us = io.now_us(io.ctx) - start
     if error == 0 and job.size and is_truncated(io, job.fd, job.size):
-        error = ENODATA                             # a mapped store past EOF may not fault
+        # Another program has truncated the file. A store past its end through the mapping need not
+        # fault, so this check is the only sign that records were lost.
+        error = ENODATA
     if error == ENOENT or (error == 0 and io.is_removed(io.ctx, job.fd)):
-        error = EIDRM                               # the driver writes the file again
+        # The file has been deleted. The driver writes it again from the open descriptor.
+        error = EIDRM
         store_release(&m.stuck, error)
     if error == 0:
         store_release(&m.sync_bytes, m.sync_bytes + PAGE * marked
@@ -183,9 +189,12 @@ cdef int sync(Job *job, const Io *io) noexcept nogil:
         if job.took_us > m.longest_us:
             store_release(&m.longest_us, job.took_us)
         if epoch != m.done.epoch and before >= 0:
-            error = write_mark(m, io, before)       # point the old segment to the new one
+            # The previous segment gets a watermark that points into the new one, so that recovery
+            # notices if the new file is lost.
+            error = write_mark(m, io, before)
             m.fresh = True
-            if is_disk_full(error):                 # redo the sync, including this watermark
+            # If there is no space for that watermark, the whole sync is repeated later.
+            if is_disk_full(error):
                 m.done = done
                 m.fd = before
                 store_release(&m.stuck, error)
@@ -206,7 +215,8 @@ cdef bint is_disk_full(int error) noexcept nogil:
 
 cdef void fail(SyncState *m, const Io *io, int error) noexcept nogil:
     if m.hard != NULL:
-        io.set_cache_state(io.ctx, m.hard.fd, CACHE_LOST)   # in memory only, so it cannot block
+        # The cache state is kept in memory only, so setting it cannot block on the failed disk.
+        io.set_cache_state(io.ctx, m.hard.fd, CACHE_LOST)
     store_release(&m.failed, error)
 
 
@@ -253,7 +263,8 @@ cdef int create_file(Job *job, const Io *io) noexcept nogil:
     if job.fallback_size:
         error = FAILPOINT(b"prepare.write") or -io.allocate(io.ctx, job.fd, 0, job.size)
         allocated = error in (0, ENOSPC, EDQUOT, EFBIG, EIO)
-        if not allocated:                           # unsupported by this file system
+        # Any other error means that this file system does not support allocation.
+        if not allocated:
             error = 0
             job.size = job.fallback_size
             job.fallback_size = 0
@@ -293,7 +304,8 @@ cdef int zero_fill(Job *job, const Io *io) noexcept nogil:
         return 0 if error == EMFILE or error == ENFILE else error
     fd = io.open(io.ctx, job.path, O_WRONLY | O_CLOEXEC | O_NOFOLLOW, 0)
     if fd < 0:
-        return 0                                    # it reads as zeros anyway
+        # Zero-filling only makes later syncs cheaper. The allocated file reads as zeros anyway.
+        return 0
     error = write_zeros(job, io, fd)
     io.close(io.ctx, fd)
     return error

@@ -76,7 +76,9 @@ cdef class Log:
             self.sync_state.fd = s.fd
             self.sync_state.fresh = True
             self.synced_epoch = s.epoch
-        if found.stale:                         # they may hold or be named by the newest watermark
+        # A stale file may hold the newest watermark, or be the segment that it names. A new
+        # watermark must be on disk before such a file is removed.
+        if found.stale:
             self.prealloc.check(refresh_mark(&self.sync_state, self.io), "synced")
         return remove_stale(found)
 
@@ -186,7 +188,8 @@ cdef class Log:
         t.written = 0
         t.last = 0
         t.in_flight = False
-        free(t.page)                            # left over if no record followed the header
+        # A reused tail still has its header page if no record ever followed that header.
+        free(t.page)
         t.page = NULL
         t.next = NULL
         if self.oldest == NULL:
@@ -209,7 +212,8 @@ cdef class Log:
         if t == NULL or self.noop > self.written or may_be_in_file(self.io, t):
             return False
         self.discard_after(self.written)
-        self.must_roll = True                   # the first record may be partly written
+        # The first dropped record may be partly in the file, so continue in a new segment.
+        self.must_roll = True
         return True
 
     cdef int discard_after(self, uint64_t to) except -1:
@@ -220,7 +224,8 @@ cdef class Log:
         self.segments.truncate(to)
         t = self.oldest
         while t != NULL:
-            if not t.in_flight and t.last > to:     # never write the discarded records
+            # Cut the discarded records out of the buffer, so that they are never written.
+            if not t.in_flight and t.last > to:
                 end = t.segment.end if t.segment.count else t.offset
                 t.size = end - t.offset if end > t.offset else 0
                 if t.written > t.size:
@@ -241,7 +246,8 @@ cdef class Log:
             self.unsynced_us = 0
         invariant(self.synced <= self.written <= self.last,
                   "truncated entries count as neither written nor synced")
-        if self.noop > to:                      # an older no-op may still be unsynced
+        # The newest no-op was discarded, but an older one may remain and still be unsynced.
+        if self.noop > to:
             self.noop = to if self.first_noop <= to else 0
         return 0
 
@@ -306,7 +312,8 @@ cdef class Log:
             return 0
         while t != NULL:
             if t.in_flight:
-                return 0                        # preserve order: later tails wait for it
+                # Tails must reach the file in order, so the later ones wait for this one.
+                return 0
             size += t.size - t.written
             t = t.next
         if unlikely(self.skipped) and self.sync_skipped(flusher, commit, now_us):
@@ -327,7 +334,8 @@ cdef class Log:
         if self.strategy == DISK_FIRST or size > WRITE_INLINE:
             return self.submit(flusher, commit, now_us)
         t = self.oldest
-        while t != NULL and flusher.has_slots(2):   # for sync_before_roll, request_sync
+        # Each pass may need two job slots: one for sync_before_roll and one for request_sync.
+        while t != NULL and flusher.has_slots(2):
             if t.size > t.written:
                 if unlikely(t.page != NULL):
                     self.sync_before_roll(flusher, t, commit, now_us)
@@ -394,7 +402,8 @@ cdef class Log:
         error = FAILPOINT(b"log.write") or self.write_records(t, now_us)
         if unlikely(error):
             return self.failed(error)
-        if unlikely(t.page != NULL):            # only now: a retry must rewrite the header
+        # The header is freed only after the records are written, since a retry must rewrite it.
+        if unlikely(t.page != NULL):
             free(t.page)
             t.page = NULL
         self.prealloc.blocked_us += coarse_us(self.io) - start
@@ -409,10 +418,12 @@ cdef class Log:
         """Submit one job per tail, in order. DiskFirst syncs each before writing the next."""
         cdef Tail *t = self.oldest
         cdef Job *job
-        while t != NULL and flusher.has_slots(3):   # header, records, previous segment
+        # A tail needs up to three jobs: the previous segment's sync, the header and the records.
+        while t != NULL and flusher.has_slots(3):
             if t.size > t.written:
                 self.sync_before_roll(flusher, t, commit, now_us)
-                if t.page != NULL:              # the header first, with its own offset
+                # The header gets a job of its own, since it is not adjacent to the records.
+                if t.page != NULL:
                     job = flusher.slot()
                     job.kind = JOB_WRITE
                     job.fd = t.segment.fd
@@ -445,14 +456,17 @@ cdef class Log:
         cdef Job *job
         if t.page == NULL or self.strategy == DISK_FIRST:
             return 0
-        while earlier != t:                     # submitted in the same batch
+        # Earlier tails of this batch are submitted but not written yet. The sync must cover them.
+        while earlier != t:
             if earlier.size > earlier.written:
                 self.position(earlier, commit, &before)
             earlier = earlier.next
         s = self.segments.segment_of(before.epoch)
-        if s == NULL or before.index <= self.synced:    # NULL: it was truncated away
+        # No sync is needed if a truncation has removed that segment, or if it is already synced.
+        if s == NULL or before.index <= self.synced:
             return 0
-        if before.epoch < self.synced_epoch:    # it was synced before later ones were truncated
+        # A later segment has been synced, so this one was too. The later one was then truncated.
+        if before.epoch < self.synced_epoch:
             return 0
         job = flusher.slot()
         job.kind = JOB_SYNC
@@ -510,7 +524,8 @@ cdef class Log:
         job.not_before_us = now_us if urgent else now_us + self.interval_us
         job.from_us = now_us
         job.position = self.sync_state.written
-        self.late_epoch = self.sync_state.written.epoch     # it covers no other segment
+        # A delayed sync covers only this segment, so its epoch is recorded with it.
+        self.late_epoch = self.sync_state.written.epoch
         self.late = flusher.submit()
         return 0
 
@@ -593,7 +608,8 @@ cdef class Log:
         cdef bint stuck = load_acquire(&self.sync_state.stuck) != 0
         if (prealloc.full and prealloc.prepared != NULL and prealloc.reserve != NULL
                 and self.written == self.last and not stuck):
-            prealloc.full = False               # only an overwrite had failed
+            # Both files exist, so the log was full only because an overwrite had failed.
+            prealloc.full = False
         assert prealloc.full or prealloc.reserve != NULL, "the reserve must exist unless full"
         if not prealloc.full:
             return SPACE_AMPLE
@@ -606,7 +622,9 @@ cdef class Log:
         if self.strategy == DISK_FIRST:
             return self.synced
         index = self.written
-        if self.noop > self.synced:         # a no-op counts only once synced
+        # No-ops and configurations count only once they are synced, even in MemFirst. Otherwise a
+        # power failure could make this node forget that other voters exist.
+        if self.noop > self.synced:
             index = min(index, max(self.first_noop - 1, self.synced))
         if self.unsynced_us and now_us > self.unsynced_us + self.max_unflushed_us:
             index = min(index, self.synced)
@@ -678,8 +696,9 @@ cdef class Log:
 
     cdef const char *record(self, uint64_t index) except NULL:
         cdef const Tail *t = self.filling
+        # Fast path: the record is the only one in the newest tail.
         if (t != NULL and t.size and t.last == index
-                and (<const Record *>t.data).index == index):       # the only one of its batch
+                and (<const Record *>t.data).index == index):
             return t.data
         return self.find_record(index)
 

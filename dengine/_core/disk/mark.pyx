@@ -61,7 +61,8 @@ cdef class Mark:
                 self.next += 1
                 self.until_us = now_us + self.valid_us
             io.close(io.ctx, fd)
-        # Other errors may pass, but only while no opener can have taken over.
+        # A missing file means that the mark is lost. Other errors may be transient, but are
+        # tolerated only until `until_us`, after which another process may have taken over.
         self.is_lost |= fd == -ENOENT or (not is_renewed and now_us > self.until_us)
         if self.is_lost:
             self.until_us = 0

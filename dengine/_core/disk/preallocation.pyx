@@ -116,7 +116,8 @@ cdef class Preallocator:
         if self.fits(size):
             return True
         self.request_file(whole_pages(SEGMENT_DATA + size), active)
-        if self.creating == NULL:               # cannot create one: `take` uses the reserve
+        # No file can be created now, so there is nothing to wait for: `take` uses the reserve.
+        if self.creating == NULL:
             return True
         if self.stalled_us == 0:
             self.stalls += 1
@@ -125,10 +126,12 @@ cdef class Preallocator:
 
     cdef bint ensure_prepared(self, size_t size, const Segment *active) except -1:
         cdef uint64_t start = self.io.now_us(self.io.ctx), took
+        # If the allocator has not begun to create the next file, run its job in this thread. That
+        # is done only for a job that needs no sync, since the driver must not wait for one.
         cdef bint stalled = (self.creating != NULL and self.creating.tag + 1 == self.next_epoch
                              and self.creating.tag != 0 and self.creating.old == NULL
                              and not self.needs_zeros and not self.extending
-                             and self.allocator.run_here())                     # needs no sync
+                             and self.allocator.run_here())
         self.reap()
         if not self.fits(size):
             stalled = active != NULL
@@ -145,7 +148,8 @@ cdef class Preallocator:
         if self.ensure_prepared(size, active):
             self.overwriting |= self.stop_zeros()
             if self.zeroing != NULL and self.zeroing.tag == self.prepared.epoch:
-                self.zeroed = self.zeroing.offset       # the job may not have written anything
+                # The job in flight may be stopped before it writes, so its part does not count.
+                self.zeroed = self.zeroing.offset
             s = self.prepared
             self.prepared = NULL
         else:
@@ -169,7 +173,8 @@ cdef class Preallocator:
     cdef int discard(self, uint64_t epoch, int fd) except -1:
         if self.background.has_slots(1):
             return self.background.remove(self.path(epoch), fd)
-        self.io.close(self.io.ctx, fd)          # the next start removes it
+        # The worker has no room for the job, so the file stays until the next start removes it.
+        self.io.close(self.io.ctx, fd)
         return 0
 
     cdef Worker blocking_worker(self):
@@ -197,7 +202,8 @@ cdef class Preallocator:
         cdef uint64_t epoch = 0, size
         if self.creating != NULL or self.renaming or self.io.now_us(self.io.ctx) < self.retry_us:
             return 0
-        if self.dropping_reserve and not self.background.idle():   # it would remove the new reserve
+        # The old reserve's removal may still be queued, and would remove a new file of that name.
+        if self.dropping_reserve and not self.background.idle():
             return 0
         self.dropping_reserve = False
         self.budget.refresh()
@@ -215,7 +221,8 @@ cdef class Preallocator:
         self.creating = self.allocator.slot()
         self.creating_size = size
         self.init_create_job(self.creating, epoch, size, None)
-        if epoch:                               # the reserve is always zero-filled
+        # Epoch 0 is the reserve, which is always zero-filled and so has no fallback size.
+        if epoch:
             self.creating.fallback_size = written_size(size, min_size)
         self.allocator.submit()
         return self.extend_reserve() if epoch else 0
@@ -275,7 +282,8 @@ cdef class Preallocator:
         cdef Job *job = self.allocator.take()
         while job != NULL:
             if job.kind & JOB_RENAME:
-                if job.error != ENOENT:         # its first sync finds that it was deleted
+                # If the file was deleted, the segment's first sync finds that out and handles it.
+                if job.error != ENOENT:
                     self.check(job.error, ADD_RESERVE)
                 self.renaming = False
             elif job.kind & JOB_EXTEND:
@@ -302,7 +310,8 @@ cdef class Preallocator:
         elif job.tag + 1 == self.next_epoch:
             self.prepared = segment_new(job.tag, job.size, job.fd)
             self.zeroed = 0 if job.fallback_size else job.size
-        else:                                   # the log has already created a later one
+        else:
+            # The log could not wait for this file, and has created a later one itself.
             self.discard(job.tag, job.fd)
         if unlikely(self.full):
             self.full = self.prepared == NULL or self.reserve == NULL
@@ -328,7 +337,8 @@ cdef class Preallocator:
         cdef Segment *s = self.prepared
         cdef uint64_t due = self.zeroed + FIRST_PARTS * self.part, left
         if self.zeroed_from <= active.end < active.size:
-            left = active.size - self.zeroed_from       # finish within half of this
+            # Pace the zeros so that they are done when half of this remainder has been used.
+            left = active.size - self.zeroed_from
             due = min(due, whole_pages(FIRST_PARTS * self.part
                                        + 2 * s.size * (active.end - self.zeroed_from) // left))
         if self.zeroed and self.zeroed_at <= active.end:    # limit bursts after a quiet period
@@ -338,7 +348,8 @@ cdef class Preallocator:
         self.zeroing = self.background.slot()
         self.zeroing.kind = JOB_ZEROS
         self.zeroing.tag = s.epoch
-        if self.dir_synced_epoch < s.epoch:             # saves the flusher a directory sync
+        # The job also syncs the directory, which saves the flusher from doing so later.
+        if self.dir_synced_epoch < s.epoch:
             self.zeroing.log_dir = &self.log_dir
         self.zeroed_at = active.end
         self.zeroing.offset = self.zeroed
@@ -360,7 +371,8 @@ cdef class Preallocator:
             self.dir_synced_epoch = job.tag
         if job.error == 0:
             return 0
-        if not job.claim & CLAIM_TAKEN:         # its allocated blocks are not usable
+        # The file's blocks could not be written, so discard it unless the log has taken it.
+        if not job.claim & CLAIM_TAKEN:
             self.discard_prepared()
         return self.on_shortage(job.error, ADD_SEGMENT, False)
 
@@ -406,7 +418,8 @@ cdef class Preallocator:
         cdef int error = 0
         if self.renaming or self.budget.refresh() < bytes or self.fits(size):
             return 0
-        self.budget.due_us = 0                  # take a snapshot while it still fits
+        # Make a snapshot due at once, while there is still space for it.
+        self.budget.due_us = 0
         self.next_epoch += 1
         self.prepared = self.create_inline(self.next_epoch - 1, bytes, bytes, &error)
         self.zeroed = bytes if self.needs_zeros else 0
@@ -436,7 +449,8 @@ cdef class Preallocator:
         segment_free(self.reserve)
         self.reserve = NULL
         self.dropping_reserve = True
-        self.retry_us = self.io.now_us(self.io.ctx) + FULL_RETRY_US     # the snapshot goes first
+        # Do not create a new reserve yet, or it would take the space freed for the snapshot.
+        self.retry_us = self.io.now_us(self.io.ctx) + FULL_RETRY_US
         return 0
 
     cdef int on_shortage(self, int error, str what, bint needed) except -1:
@@ -479,7 +493,8 @@ cdef class Preallocator:
                                    0)
         if fd >= 0:
             self.io.close(self.io.ctx, fd)
-            if self.io.is_removed(self.io.ctx, s.fd):   # the file with its name is not this node's
+            # The name exists but the open file was deleted, so another file has taken its place.
+            if self.io.is_removed(self.io.ctx, s.fd):
                 self.check(EIDRM, "written")
         return fd == -ENOENT
 

@@ -21,7 +21,8 @@ cdef uint32_t record_encode(char *to, uint64_t term, uint64_t index, uint8_t kin
     r.zero = 0
     r.raw_length = 0
     if n:
-        memset(to + padded(length) - 8, 0, 8)   # the padding; the payload overwrites the rest
+        # Zero the last 8 bytes to clear the padding. The payload overwrites those that it covers.
+        memset(to + padded(length) - 8, 0, 8)
         memcpy(to + RECORD_HEADER, payload, n)
     r.crc = crc32c(to + CRC_FROM, length - CRC_FROM, crc)
     return r.crc

@@ -106,7 +106,8 @@ cdef class Recovery:
                             if re.fullmatch(r"([0-9a-f]{16}\.seg|reserve)\.new", n)]
         for epoch in epochs:
             opened.append((epoch, self.open(epoch)))
-        if opened:                              # directory entries may be unsynced too
+        # The previous run may have left the names of the files unsynced, as well as their data.
+        if opened:
             self.check_sync(-self.io.sync_dir(self.io.ctx, self.prealloc.directory))
         for epoch, fd in opened:
             self.read_marks(epoch, fd)
@@ -274,7 +275,8 @@ cdef class Recovery:
             if mark_decode(self.window, &p, &sequence) == 0 and sequence > self.found.sequence:
                 self.found.mark = p
                 self.found.sequence = sequence
-                if p.epoch >= self.prealloc.next_epoch:     # never reuse a lost file's epoch
+                # The watermark may name a file that is lost. Its epoch must never be used again.
+                if p.epoch >= self.prealloc.next_epoch:
                     self.prealloc.next_epoch = p.epoch + 1
         return 0
 
@@ -316,10 +318,12 @@ cdef class Recovery:
         if fault == HEADER_NEWER:
             raise FormatError(f"{self.name(epoch)} has a newer format; nothing was changed; use "
                               "the dengine version that wrote it, or a later one")
+        # A newest file that has only zeros was prepared and never used, and becomes the next
+        # segment. A blank header alone does not show that, since records may follow it.
         if (fault == HEADER_BLANK and newest and size >= SEGMENT_DATA and size % PAGE == 0
                 and not was_synced
-                and is_blank(self.segments, fd, 0, size)):      # otherwise it may hold records
-            self.prealloc.prepared = segment_new(epoch, size, fd)   # zero-filled and unused
+                and is_blank(self.segments, fd, 0, size)):
+            self.prealloc.prepared = segment_new(epoch, size, fd)
             self.prealloc.zeroed = size
             self.unowned_fds.discard(fd)
             return 0
@@ -339,7 +343,8 @@ cdef class Recovery:
             elif fault != HEADER_BLANK:
                 self.found.warnings.append(f"{segment_name(epoch)} was never synced and is ignored")
             return self.mark_stale(epoch)
-        s = segment_new(epoch, h.size, fd)              # ignore bytes appended by other programs
+        # The size comes from the header, so that bytes appended by other programs are ignored.
+        s = segment_new(epoch, h.size, fd)
         s.format = h.format
         s.first = h.anchor_index + 1
         s.anchor_term = h.anchor_term
@@ -472,7 +477,9 @@ cdef class Recovery:
             raise FormatError(f"{self.name(s.epoch)}, offset {s.end}: entry {self.found.last + 1} "
                               "has a type unknown to this version; nothing was changed; use the "
                               "dengine version that wrote it, or a later one")
-        if self.torn in self.found.warnings:    # an earlier start already discarded that tail
+        # The chain continues in this segment, so an earlier start has already discarded the torn
+        # tail of the previous one. It need not be reported again.
+        if self.torn in self.found.warnings:
             self.found.warnings.remove(self.torn)
         self.ended = (f"{self.name(s.epoch)}, offset {s.end}: entry {self.found.last + 1} "
                       f"{self.describe_fault(s, fault)}")
@@ -513,7 +520,8 @@ cdef int repair_segment(RecoveredLog found, Segment *s) except -1:
         found.warnings.append(f"{segment_name(s.epoch)} was truncated to {size} of {s.size} bytes; "
                               "restoring its length")
         if io.allocate(io.ctx, s.fd, size, s.size - size) or io.fdatasync(io.ctx, s.fd):
-            s.format = 0                        # out of space: do not append to it
+            # The length could not be restored. Format 0 keeps the log from appending to this file.
+            s.format = 0
     if s.epoch in found.headless:
         write_header(found.segments, s)
     return 0
@@ -576,7 +584,8 @@ cdef bint is_blank(Segments segments, int fd, uint64_t at, uint64_t size) except
         while at < size:
             n = min(<uint64_t>WINDOW, size - at)
             read(segments, fd, window, n, at)
-            if window[0] or memcmp(window, window + 1, n - 1):      # each byte equals the next
+            # The window is blank if its first byte is zero and each byte equals the next.
+            if window[0] or memcmp(window, window + 1, n - 1):
                 return False
             at += n
     finally:

@@ -65,7 +65,8 @@ cdef class Segments:
     cdef void begin_mapping(self, int mode) noexcept:
         cdef Segment *s = self.active()
         self.map_mode = mode
-        if s != NULL and mode != MAP_NEVER:     # on failure, fall back to system calls
+        # A failure to map is ignored, since the log then falls back to system calls.
+        if s != NULL and mode != MAP_NEVER:
             self.io.map(self.io.ctx, s.fd, s.size, mode, &s.map)
 
     cdef bint is_mapped(self) noexcept:
@@ -117,7 +118,8 @@ cdef class Segments:
                   "a segment starts where the previous one ends")
         self.live[self.count] = s
         self.count += 1
-        if self.slice_count == 0:               # no follower has lagged recently
+        # No follower has lagged recently, so the buffer for reading entries back is not needed.
+        if self.slice_count == 0:
             free(self.slice_buffer)
             self.slice_buffer = NULL
         self.prealloc.grow(s.size)
@@ -156,7 +158,9 @@ cdef class Segments:
 
     cdef int remove_dead(self, uint64_t marked) except -1:
         cdef int i
-        for i in range(self.dead_count):        # keep the chain that leads to the watermark
+        # Recovery follows the chain of segments up to the newest watermark, so no dead segment is
+        # removed until that watermark is past them all.
+        for i in range(self.dead_count):
             if self.dead[i].epoch >= marked:
                 return 0
         assert all([self.dead[i].epoch < marked for i in range(self.dead_count)]), (
@@ -306,7 +310,8 @@ cdef class Segments:
             size = measure(s, index, max(index, written), SCRATCH, &count)
             self.scratch = <char *>grown(self.scratch, size, &self.scratch_capacity, 1, SCRATCH)
             fault = self.read_back(s, index, self.scratch, size)
-            if fault and count > 1:             # the fault may be in a later record
+            # The fault may be in a later record that was only read ahead, so read this one alone.
+            if fault and count > 1:
                 size = measure(s, index, index, 0, &count)
                 fault = self.read_back(s, index, self.scratch, size)
             if fault:

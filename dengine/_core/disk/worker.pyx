@@ -146,7 +146,8 @@ cdef class Worker:
 
     def __dealloc__(self):
         if self.started:
-            return                                  # never free it under a running thread
+            # The thread is still running and uses the ring, so the ring is leaked, not freed.
+            return
         while self.ring.taken != self.ring.head:    # uncollected jobs
             self.free_slot()
         pthread_cond_destroy(&self.ring.work)
@@ -163,7 +164,8 @@ cdef class Worker:
     cdef int start(self, str name, int event_fd) except -1:
         cdef sigset_t every, before
         self.ring.event_fd = event_fd
-        sigfillset(&every)                          # signals belong to the application's threads
+        # The thread inherits this mask. It blocks all signals, which are the application's.
+        sigfillset(&every)
         pthread_sigmask(SIG_SETMASK, &every, &before)
         cdef int error = pthread_create(&self.ring.thread, NULL, loop, self.ring)
         pthread_sigmask(SIG_SETMASK, &before, NULL)
@@ -174,7 +176,8 @@ cdef class Worker:
 
     cdef int stop(self) except -1:
         if not self.started:
-            if self.ring.idle_us:                   # do what the thread would do on exit
+            # There is no thread, so do here what it would have done when it exits.
+            if self.ring.idle_us:
                 self.run_inline()
                 refresh_idle_mark(self.ring)
             return 0
@@ -264,7 +267,8 @@ cdef class Worker:
     cdef void free_slot(self) noexcept:
         cdef Job *job = &self.ring.jobs[self.ring.taken % JOBS]
         free(job.owned)
-        if job.release != NULL:                     # it was never run
+        # A job that still has its release function was never run, so its owner is released here.
+        if job.release != NULL:
             job.release(job.owner)
         self.ring.taken += 1
 
