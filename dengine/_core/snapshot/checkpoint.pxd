@@ -39,8 +39,9 @@ cdef class Checkpoint:
     # The index of the one before that, if it is kept, or else the same. The log after it is kept.
     cdef uint64_t keep
     cdef uint64_t entries                   # take a snapshot after this many applied entries
-    cdef bint entries_wait                  # but not before the log has grown by half of that size
-    cdef uint64_t bytes                     # or after this many bytes of log
+    # If set, `entries` applies only once the log has grown by half of the snapshot's size.
+    cdef bint entries_wait
+    cdef uint64_t bytes                     # take a snapshot after this many bytes of log
     # Keeps the nodes of a cluster from all taking snapshots at once. Delays this node's first
     # snapshot, and so all later ones, by this fraction of both thresholds.
     cdef uint64_t stagger
@@ -49,8 +50,8 @@ cdef class Checkpoint:
     cdef uint64_t raw                       # its uncompressed size; 0: unknown
     cdef uint32_t header_crc                # of that file
     cdef uint64_t written                   # log bytes written when `regular` was started
-    cdef uint64_t begun                     # the same for the one in progress
-    cdef uint64_t base_written              # and for the newest
+    cdef uint64_t begun                     # log bytes written when the one in progress was started
+    cdef uint64_t base_written              # log bytes written when the newest one was started
     cdef bint begun_regular                 # the one in progress is regular
     cdef bint needs_space                   # the next one is to free disk space
     cdef uint64_t retry_us                  # start no snapshot before this time

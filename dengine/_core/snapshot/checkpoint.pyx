@@ -77,7 +77,9 @@ cdef class Checkpoint:
         cdef list kept, usable = [i for i in self.indexes if i + 1 >= first or i == self.base.index]
         self.wait = WHOLE + self.stagger
         for index in reversed(usable):
-            if self.regular == 0 and first > 1:         # nothing older is left
+            # The log no longer begins with the empty store, so the oldest usable snapshot is where
+            # the past begins, and counts as regular.
+            if self.regular == 0 and first > 1:
                 self.keep = index
             elif was_regular(self, segments, index):
                 self.keep = self.regular
@@ -131,11 +133,14 @@ cdef class Checkpoint:
         cdef SnapshotWriter writer = self.writer
         self.writer = None
         if writer.complete and writer.index + self.is_missing <= self.base.index:
-            return self.discard(writer.index)   # a newer one was installed
+            # A snapshot that is at least as new was installed while this one was being written.
+            return self.discard(writer.index)
         if not writer.complete:
             self.failed += 1
             self.retry_us = now_us + SNAPSHOT_RETRY_US
-            if self.shrunk_due_us:              # not urgent, even if a full disk shortens that wait
+            # A snapshot that is due because the store has shrunk is not urgent. It waits for the
+            # whole retry interval, even if a full disk shortens that interval for others.
+            if self.shrunk_due_us:
                 self.shrunk_due_us = self.retry_us
             return 0
         self.taken += 1
@@ -158,7 +163,9 @@ cdef class Checkpoint:
             make_newest_regular(self)
             self.wait = WHOLE
         elif self.regular and self.regular not in self.indexes:
-            make_newest_regular(self)           # a cleaner took it, or the past was just dropped
+            # The newest regular snapshot is gone: another program has deleted it, or the node has
+            # just dropped its past. This snapshot takes its place.
+            make_newest_regular(self)
         if self.keep and self.keep not in self.indexes:
             self.keep = min(self.indexes)
         invariant(self.keep <= self.regular <= self.base.index,
@@ -168,13 +175,15 @@ cdef class Checkpoint:
     cdef int keep_newest_only(self) except -1:
         if self.keep == self.base.index or not self.background.has_slots(SNAPSHOTS_KEPT):
             return 0
-        if self.file_size(self.base.index) == 0:    # it has vanished, so a start needs the others
+        # If the newest file has vanished, the next start needs the older ones.
+        if self.file_size(self.base.index) == 0:
             return 0
         for index in self.indexes[1:]:
             self.remove(index)
         self.indexes = self.indexes[:1]
         self.keep = self.base.index
-        if self.regular != self.base.index:     # all nodes may have taken it at the same entry
+        # All nodes may have taken this snapshot at the same entry, so stagger the next one again.
+        if self.regular != self.base.index:
             self.wait = WHOLE + self.stagger
         make_newest_regular(self)
         return 0
@@ -183,7 +192,8 @@ cdef class Checkpoint:
         invariant(offer.index > self.base.index, "only older snapshots are replaced")
         for index in self.indexes:
             self.remove(index)
-        self.wait = WHOLE + (self.stagger or WHOLE // 2)    # stay out of phase with the leader
+        # Delay the next snapshot, so that this node does not take it together with the leader.
+        self.wait = WHOLE + (self.stagger or WHOLE // 2)
         self.indexes = [offer.index]
         self.keep = offer.index
         self.base.index = self.base.newest = offer.index
@@ -202,7 +212,8 @@ cdef class Checkpoint:
         return self.remove(index) if index not in self.indexes else 0
 
     cdef int remove(self, uint64_t index) except -1:
-        if self.background.has_slots(1):        # otherwise the next start removes it
+        # If the worker has no room for the job, the file stays until the next start removes it.
+        if self.background.has_slots(1):
             self.background.remove(self.directory + b"/" + snapshot_name(index).encode(), -1)
         return 0
 

@@ -97,8 +97,9 @@ cdef class SnapshotWriter(Work):
     cdef size_t engine_at
     cdef PinnedResults cached_results       # or None
     cdef PinnedLeases leases                # or None; the caller sets it after `open`
-    cdef PinnedMachineLog commands          # likewise
-    cdef list tables                        # likewise: (FrameKind, bytes) yet to be written
+    cdef PinnedMachineLog commands          # or None; the caller sets it after `open`
+    # The (FrameKind, bytes) that are yet to be written. The caller sets them after `open`.
+    cdef list tables
     cdef size_t table_at                    # bytes written of the first one
     cdef Node *root                         # held until close
     cdef Cursor at

@@ -172,7 +172,7 @@ cdef class SnapshotWriter(Work):
         cdef const char *temporary = self.temporary
         cdef iovec part
         cdef int error
-        part.iov_base = self.raw                # where `open` left the header
+        part.iov_base = self.raw                # `open` left the header in this buffer
         part.iov_len = self.size = PAGE
         with nogil:
             FAILPOINT(b"snapshot.create")
@@ -383,6 +383,7 @@ cdef class SnapshotReader:
             self.load_leases(raw, f.raw)
         elif f.kind >= STATES:
             if self.into is not None:
+                # The first part is kept even if no store is loaded, since it has the configuration.
                 (self.states, self.commands, self.tokens, self.clients)[f.kind - STATES].append(
                     PyBytes_FromStringAndSize(raw, f.raw))
         else:
@@ -470,7 +471,8 @@ cdef class SnapshotReader:
         self.counted.keys += keys
         if self.into is None:
             return 0
-        if self.bulk_load is None:              # the header may claim any number of keys
+        # A damaged header could claim any number of keys, so the file's size limits the count.
+        if self.bulk_load is None:
             self.bulk_load = BulkLoad(self.into, min(self.header.keys, self.size // BYTES_PER_KEY))
         return self.load(raw, n)
 

@@ -46,7 +46,8 @@ cdef class Loader(Work):
                 return True
         except FormatError:
             raise
-        except StorageError:                    # damaged or unreadable: start over
+        # The file is damaged or unreadable, so the transfer has to start over.
+        except StorageError:
             self.discard()
             raise
         self.publish()
@@ -66,7 +67,8 @@ cdef class Loader(Work):
                 error = -self.io.fdatasync(self.io.ctx, reader.fd)
                 if error == 0:
                     error = -self.io.drop(self.io.ctx, reader.fd, 0, reader.size)
-            if error:                           # its contents on disk are undefined
+            # After a failed sync, the file's contents on disk are undefined.
+            if error:
                 self.discard()
             self.check(error, "synced")
             if (h.index != self.offer.index or h.term != self.offer.term
@@ -179,7 +181,9 @@ cdef class Transfer:
             return 0
         if s.number != number:
             s.sent = 0
-        elif s.sent >= 2 and request.offset == 0:       # one retry may be due to the network
+        elif s.sent >= 2 and request.offset == 0:
+            # The follower has received this file twice and starts over again. One retry may be due
+            # to the network, but two suggest that the file is damaged.
             self.mark_unusable(request)
         s.number = number
         s.queued = 0
@@ -262,7 +266,9 @@ cdef class Transfer:
         size = self.io.size(self.io.ctx, s.fd) if s.fd >= 0 else -1
         if (size < <int64_t>PAGE
                 or self.io.pread(self.io.ctx, s.fd, &h, sizeof(h), 0) != sizeof(h)
-                or h.crc != s.request.header_crc):      # another node's file with the same index
+                or h.crc != s.request.header_crc):
+            # The file is missing or unreadable, or it has the same index but is not the file that
+            # the follower began to fetch from another node.
             self.mark_unusable(&s.request)
             self.close_source(slot)
             return False
@@ -309,7 +315,8 @@ cdef class Transfer:
             error = self.begin(offer)
             if self.failed(error, now_us) and error == ENOSPC:
                 self.retry_us = now_us + SPACE_RETRY_US
-        self.write_next()                       # in case the worker had no room
+        # A piece may still be waiting to be written, if the worker had no room for it.
+        self.write_next()
         if self.arrived == self.offer.size or now_us < self.due_us:
             return False
         if self.due_us == 0:
@@ -330,7 +337,8 @@ cdef class Transfer:
         if request.in_flight == 0:              # a slow piece is timed from its first request
             request.sent_us = now_us
             request.in_flight = in_flight + 1
-        if in_flight == 0:                      # the disk may have held up this request
+        # This request may have been held up by the local disk, so the leader gets time to respond.
+        if in_flight == 0:
             self.due_us = max(self.due_us, now_us + self.wait_us // 2)
         self.requested += PIECE
         return <int64_t>offset
@@ -350,7 +358,8 @@ cdef class Transfer:
         if self.fd < 0:
             return -self.fd
         self.written = self.arrived = self.requested = self.resume_offset()
-        if self.written == 0:                   # discard data sent by another node
+        # There is nothing to resume, so truncate whatever another node may have sent before.
+        if self.written == 0:
             self.io.close(self.io.ctx, self.fd)
             self.fd = self.io.open(self.io.ctx, self.part(offer.index),
                                    O_RDWR | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, MODE)
@@ -374,9 +383,12 @@ cdef class Transfer:
         if (index != self.offer.index or header_crc != self.offer.header_crc or self.fd < 0
                 or offset != self.arrived or offset == self.offer.size
                 or len(self.unwritten) >= MAX_WINDOW):
-            return None                         # a duplicate, after a lost one, or never requested
+            # Ignore a piece that is a duplicate, follows a lost one, or was never requested.
+            return None
         if n == 0:
-            if self.writing:                    # ask again once the file can be closed
+            # An empty piece means that the sender's file is gone. The local file cannot be closed
+            # during a write, so in that case the piece is requested again and handled later.
+            if self.writing:
                 self.reconnected()
             else:
                 self.reset()
@@ -407,7 +419,8 @@ cdef class Transfer:
         job = self.background.slot()
         job.kind = JOB_WRITE
         self.unsynced += n
-        if self.unsynced >= SNAPSHOT_SYNC:      # the rest is synced before it is loaded
+        # Sync at intervals. What remains at the end is synced before the snapshot is loaded.
+        if self.unsynced >= SNAPSHOT_SYNC:
             job.kind |= JOB_SYNC
             self.unsynced = 0
         job.tag = TRANSFER
@@ -436,14 +449,16 @@ cdef class Transfer:
     cdef bint failed(self, int error, uint64_t now_us) except -1:
         """Report a disk error, if any, and schedule a retry. Return whether there was one."""
         if error:
-            if error in (ENOSPC, EDQUOT):       # leave the space to the log
+            # On a full disk, remove the partial file, because the log needs the space more.
+            if error in (ENOSPC, EDQUOT):
                 self.remove()
             self.warnings.append(
                 f"{fsdecode(self.part(self.offer.index))}, the snapshot from the leader, could not "
                 f"be written: {strerror(error).decode()}; this node will lag until a retry "
                 "succeeds; free up space or repair the disk")
             self.on_loaded(False, now_us)
-            if error not in (ENOSPC, EDQUOT):   # may be transient, so keep the .part
+            # Any other error may be transient, so the partial file is kept and retried soon.
+            if error not in (ENOSPC, EDQUOT):
                 self.pause_us = min(2 * self.pause_us or SNAPSHOT_RETRY_US // 16,
                                     <uint64_t>SNAPSHOT_RETRY_US)
                 self.retry_us = now_us + self.pause_us
@@ -454,7 +469,8 @@ cdef class Transfer:
         return self.reset()
 
     cdef int remove(self) except -1:
-        if self.background.has_slots(1):        # otherwise the next transfer removes it
+        # If the worker has no room for the job, the file stays until the next transfer removes it.
+        if self.background.has_slots(1):
             self.background.remove(self.part(self.offer.index), -1)
         return 0
 
