@@ -55,7 +55,9 @@ cdef class Changes:
         k = borrow_bytes(key, &key_size)
         v = borrow_bytes(value, &value_size)
         check_size(key_size, value_size)
-        if unlikely(self.stage != OPEN):        # checked last: converting may have closed the batch
+        # The stage is checked last, because converting the arguments can run Python code that
+        # closes the batch.
+        if unlikely(self.stage != OPEN):
             raise RuntimeError("a batch accepts changes only inside its `with` block")
         n = sizeof(Change) + key_size + value_size
         if unlikely(self.count == 0 or self.count == MAX_CHANGES

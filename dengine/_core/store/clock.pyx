@@ -25,8 +25,9 @@ cdef class Clock:
                     or now_us - self.ticked_us >= CONTINUOUS_TICK_US)
         if ms >= deadline_ms:
             self.event_us = now_us
-        # An interval is no longer than the time from `event_us` to its start, so they double. Thus
-        # followers soon learn that an expiry is committed, and a short term advances the time too.
+        # The interval between ticks is at most the time from `event_us` to the last tick, so the
+        # intervals double after each event. Followers thus learn soon that an expiry is committed,
+        # and even a leader with a short term advances the time.
         return now_us - self.ticked_us >= min(interval_us(ms, deadline_ms),
                                               max(self.ticked_us, self.event_us) - self.event_us)
 

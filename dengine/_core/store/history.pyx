@@ -24,7 +24,8 @@ cdef class Observer:
 @cython.final
 cdef class History:
     def __cinit__(self):
-        self.first = self.next = 1                  # so a zeroed Position counts as evicted
+        # Chunks are numbered from 1, so that a zeroed Position counts as evicted.
+        self.first = self.next = 1
 
     def __dealloc__(self):
         self.reset(0)

@@ -144,7 +144,8 @@ cdef class Idempotency:
         t.slots[i] = 0
         t.count -= 1
         if t.mask >= MIN_SLOTS and 8 * t.count < t.mask:
-            resize(t, (t.mask + 1) // 2)        # without memory, it keeps its size
+            # If there is no memory for the smaller table, the table just keeps its size.
+            resize(t, (t.mask + 1) // 2)
         return 0
 
     cdef PinnedResults pin(self):

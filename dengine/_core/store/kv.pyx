@@ -112,7 +112,7 @@ cdef class KV:
         slot = <const char *>&at.bucket.slot[at.slot]
         prefetch(slot)
         prefetch(slot + 2 * sizeof(Slot) - 1)           # the key may be in the next slot
-        prefetch(&at.bucket.count)                      # or new
+        prefetch(&at.bucket.count)                      # a new key updates the bucket's count
 
     cdef void prefetch_item(self, Lookup *at, size_t size) noexcept:
         cdef const Slot *slot = &at.bucket.slot[at.slot]
@@ -359,8 +359,9 @@ cdef class Pin:
     def entry(self, bytes key not None) -> tuple[bytes, bytes, int] | None:
         """Return (key, value, mod_revision), or None for a missing key."""
         cdef Cursor at
+        # If the store has not changed since this view was pinned, its hash table can answer.
         cdef const Item *item = (
-            self.kv.get(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))      # nothing has changed
+            self.kv.get(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
             if self.root != NULL and self.root == self.kv.root
             else tree_seek(self.root, &at, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)))
         if item == NULL or item.key_size != <uint32_t>PyBytes_GET_SIZE(key) or memcmp(

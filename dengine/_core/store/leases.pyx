@@ -190,7 +190,9 @@ cdef class Leases:
         return size
 
     cdef list list_keys(self, uint64_t id, bytes above, size_t limit):
-        cdef list out = []                      # first: a collection lets other threads write
+        # Allocate the list before the lookup. An allocation can start a garbage collection, during
+        # which other threads may write to the store.
+        cdef list out = []
         cdef const Item *item = self.find(id)
         cdef uint64_t tree_key = htobe64(id)
         cdef bytes first = (<const char *>&tree_key)[:ID] + above + (b"\0" if above else b"")

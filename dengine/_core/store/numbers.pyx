@@ -98,7 +98,9 @@ cdef class AddValidator:
                 PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value), op, &sum)
         else:
             valid = add_to_item(self.kv.get(op.key, op.head.key_size), op, &sum)
-        if valid:                               # Python's formatting would run signal handlers
+        # Use snprintf, because Python's formatting could run signal handlers in the middle of a
+        # transaction.
+        if valid:
             self.values[key] = digits[:snprintf(digits, DIGITS, "%lld", <long long>sum)]
         return valid
 

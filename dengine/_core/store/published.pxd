@@ -58,7 +58,7 @@ ctypedef struct Table:
     uint64_t mutex[15]
     uint64_t _padding0          # the previous release reads the next two fields at these offsets
     uint64_t applied            # the node's applied index after its latest step
-    uint64_t revision           # likewise
+    uint64_t revision           # the store's revision after that step
     uint64_t _padding[22]
     uint64_t alive              # the first word of the mutex while the node is alive
     uint64_t base               # the address of the file in the node's process

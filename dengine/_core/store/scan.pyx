@@ -127,7 +127,8 @@ cdef class Scan:
         cdef Counter counter = count_others if skips_locks else count_items
         n = counter(&at, &item, stop, reverse, min(remaining, under_gil))
         if item != stop and n < remaining:
-            tree_hold(root)                     # another thread may close this scan
+            # Hold the tree while the GIL is released, since another thread may close this scan.
+            tree_hold(root)
             with nogil:
                 n += counter(&at, &item, stop, reverse, remaining - n)
                 tree_drop(root)
@@ -248,7 +249,8 @@ cdef bint is_named_like_lock(const char *key, size_t size) noexcept nogil:
     cdef size_t i
     if size < <size_t>LOCK_SUFFIX_BYTES:
         return False
-    # Some versions of memcmp run past the end of a key that another process changes meanwhile.
+    # Compare byte by byte. Some versions of memcmp run past the end of a key if another process
+    # changes it meanwhile.
     for i in range(<size_t>LOCK_SEPARATOR_BYTES):
         if key[size - LOCK_SUFFIX_BYTES + i] != LOCK_SEPARATOR[i]:
             return False

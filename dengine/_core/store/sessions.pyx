@@ -25,7 +25,8 @@ cdef class Sessions:
             if self.is_member(self.table[i].node, self.table[i].incarnation):
                 i += 1
                 continue
-            ended = self.table[i]               # keep its ring for the next session
+            # The ended session moves behind the live ones, so that the next one can reuse its ring.
+            ended = self.table[i]
             self.count -= 1
             self.table[i] = self.table[self.count]
             self.table[self.count] = ended
@@ -46,7 +47,8 @@ cdef class Sessions:
         cdef Session *r = NULL
         cdef int i
         if not self.is_member(c.node, c.incarnation):
-            return NULL                         # removed since it sent the registration
+            # The node was removed from the cluster after it sent the registration.
+            return NULL
         for i in range(self.count):
             if self.table[i].node == c.node:
                 r = &self.table[i]

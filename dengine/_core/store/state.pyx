@@ -36,7 +36,8 @@ from dengine.errors import FormatError, InvariantError
 cdef enum:
     PREFETCH_DISTANCE = 16                  # entries between a prefetch and the use of its data
     BYTES_PER_CHANGE = 4096                 # of results, so that one step builds only a few MB
-    # Expired idempotency results to evict. A retry still finds the others, so all nodes must agree.
+    # How many expired idempotency results are evicted at a time. A retry still finds those that
+    # remain, so all nodes must use the same numbers.
     DROPS_PER_ADD = 2                       # more than 1, so that the cache shrinks
     DROPS_PER_TICK = 10000
     V4_DROPS_PER_TICK = 1000                # below LEADER_ADMITS_KEYS_VERSION
@@ -119,7 +120,10 @@ cdef class ReplicatedState:
             if c.op == REGISTER:
                 self.register(c, r.index)
             elif c.session != 0 and (result := self.sessions.admit(c)) == NULL:
-                pass                            # a duplicate, or abandoned by its sender
+                # The command is not executed. Either it was applied before, or its sender has
+                # stopped waiting for it (it is below the session's floor, or the session has
+                # ended).
+                pass
             else:
                 outcome.number = 0
                 if unlikely(c.keyed):
@@ -170,7 +174,9 @@ cdef class ReplicatedState:
     cdef int reconfigure(self, const char *payload, size_t n) except -1:
         self.sessions.reconfigure(payload, n)
         if self.writes.id != 0 and self.sessions.find(self.writes.id) == NULL:
-            self.writes.end()                   # ID 0 is the session of a single-node cluster
+            # This node's session was removed. ID 0 is exempt, since a single-node cluster uses it
+            # without registering.
+            self.writes.end()
         return 0
 
     cdef int tick(self, const char *payload, size_t n, uint64_t index) except -1:
@@ -233,7 +239,9 @@ cdef class ReplicatedState:
 
     cdef void skip_revisions(self, uint64_t count) noexcept:
         self.kv.revision += count
-        if self.cluster_version > FIRST_VERSION:    # format 1 omitted this: see `apply_switch`
+        # Lease ids jump with the revision, so that none is used twice. The first cluster version
+        # did not do this: see `apply_switch`.
+        if self.cluster_version > FIRST_VERSION:
             self.leases.next_id += count
 
     cdef int execute_once(self, const Command *c, const Lookup *at, Outcome *out) except -1:
@@ -379,7 +387,8 @@ cdef class ReplicatedState:
         cdef Command put = c[0]
         cdef Cursor at
         self.clock.advance(c.time_ms)
-        if item != NULL and item.lease == c.lease:      # a retry, which reads its position again
+        # The key already exists for this lease, so this is a retry. It gets the same position.
+        if item != NULL and item.lease == c.lease:
             out.status = OK
             out.revision = item.mod_revision
             out.number = 1
@@ -431,7 +440,8 @@ cdef class ReplicatedState:
         c.op = DELETE
         c.key = key
         c.ttl = 0
-        kv.torn = True                          # as in `execute_batch`
+        # The flag stays set if memory runs out when only some of the keys have been deleted.
+        kv.torn = True
         c.key_size = self.leases.first_key(id, key)
         while c.key_size:
             change_one(self, &c)
@@ -457,7 +467,8 @@ cdef class ReplicatedState:
             out.status = LOCK_KEY
             out.revision = before
             return 0
-        kv.torn = True                          # stays set if memory runs out partway
+        # The flag stays set if memory runs out when only a part of the batch has been applied.
+        kv.torn = True
         for i in range(c.count):
             while decoded < min(c.count, i + 2 * PREFETCH_DISTANCE):
                 e = &changes[decoded % (2 * PREFETCH_DISTANCE)]
@@ -497,7 +508,9 @@ cdef inline int set_item(ReplicatedState self, const Command *c, const Lookup *a
         before = self.kv.find(at, c.key, c.key_size)
         self.history.add(self.kv.revision + 1, before, c.key, c.key_size, c.value,
                          <int32_t>c.value_size, lease)
-        if before == NULL:                      # the allocator's lock waits for pending stores
+        # A new key is allocated next, and taking the allocator's lock waits for pending stores to
+        # memory. Prefetching the history's next bytes keeps that wait short.
+        if before == NULL:
             prefetch_all(self.history.at, sizeof(Edit) + c.key_size + c.value_size)
         elif self.kv.rewrite(<Item *>before, c.value, c.value_size, lease):
             return 0

@@ -382,7 +382,7 @@ cdef void put_entry(Node *node, int slot, Item *item, Node *child) noexcept nogi
     node.count += 1
     if item == NULL:
         return
-    # A key between two others starts like them.
+    # A key that lies between two others shares their common prefix, so that stays valid.
     if (n and slot > first_key(node)) or (node.count > first_key(node) + 1
                                           and order_common(node, item.data, item.key_size) == 0):
         node.prefix[slot] = prefix_of(item.data, item.key_size, node.common_size)

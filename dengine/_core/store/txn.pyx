@@ -66,7 +66,8 @@ cdef class Txn:
         self.before = out.revision = kv.revision
         succeeded = self.holds_all(parts.compares)
         operations = parts.then if succeeded else parts.otherwise
-        failed = self.number                    # later stages overwrite both
+        # Save which comparison failed and what it found, since later stages overwrite both.
+        failed = self.number
         found = self.found
         out.number = 0
         scanned = self.scanned
@@ -81,7 +82,8 @@ cdef class Txn:
             self.number = 0
             self.nested_count = 0
             self.results = [] if want_results else None
-            kv.torn = change != NULL                    # stays set if memory runs out partway
+            # The flag stays set if memory runs out when only some changes have been applied.
+            kv.torn = change != NULL
             self.run_operations(operations, self.results)
             kv.revision = self.before + self.changed
             kv.torn = False
@@ -178,7 +180,9 @@ cdef class Txn:
         self.scanned = scanned
         self.max_result_bytes = V3_RESULT_BYTES
         self.exact = True
-        tree_hold(self.root)                    # so that changes copy the nodes they touch
+        # With an extra reference, changes copy the nodes that they touch, so the dry run leaves the
+        # store's own tree as it is.
+        tree_hold(self.root)
         try:
             return self.estimate(operations) if scanned <= MAX_SCANNED_KEYS else TOO_MUCH
         finally:
@@ -402,7 +406,8 @@ cdef class Txn:
         cdef bytes value
         if item == NULL:
             return False
-        value = (item.data + item.key_size)[:item.value_size]       # the put may free the item
+        # Copy the value, because the put may free the item that holds it.
+        value = (item.data + item.key_size)[:item.value_size]
         c.op = PUT
         c.key = op.key
         c.key_size = op.head.key_size
@@ -535,7 +540,8 @@ def estimate_results(KV kv not None, bytes command not None) -> int:
     cdef Command c
     cdef uint64_t size, rows = 0
     if command_decode(command, len(command), &c) or c.op != TXN or kv.torn:
-        return 0                                # it is rejected when it is submitted
+        # A command that is invalid needs no estimate, as it is rejected when it is submitted.
+        return 0
     size = bytes_read(kv, c.changes, &rows)
     return min(size, <uint64_t>V3_RESULT_BYTES) + rows * RESULT_OVERHEAD
 
@@ -557,7 +563,8 @@ cdef uint64_t bytes_read(KV kv, Reader r, uint64_t *rows) noexcept:
         elif op.head.kind == READ and (item := kv.get(op.key, op.head.key_size)) != NULL:
             size += item.key_size + item.value_size
         elif op.head.kind == LIST and op.head.flags & ONLY_COUNT:
-            size += TINY                        # its result is short, but its work is not
+            # A count has a short result, but may scan many keys, so it must not count as free.
+            size += TINY
         elif op.head.kind == LIST:
             begin_range(kv.root, &span, op.key, op.head.key_size, op.end, op.head.end_size,
                         op.head.flags & REVERSE)

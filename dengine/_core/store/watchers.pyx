@@ -142,7 +142,9 @@ cdef class Watcher:
         self.filter.waiting[self] = None
         self.is_waiting = True
         registry.waiting += 1
-        if registry.seen < self.done:               # others may still have to be woken
+        # The latest changes have not been matched yet, so other waiting watchers may still have to
+        # be woken for them, and the filter does not count as caught up.
+        if registry.seen < self.done:
             return True
         if <size_t>len(self.filter.waiting) == self.filter.watchers:
             self.filter.caught_up = self.done
@@ -278,7 +280,8 @@ cdef class Watchers(EvictionListener):
         for w in waiting:
             if not w.is_waiting:                    # another thread stopped its wait meanwhile
                 continue
-            if revision and revision <= w.done:     # it read this change before it began to wait
+            # This watcher had read the change before it began to wait, so it goes on waiting.
+            if revision and revision <= w.done:
                 filter.waiting[w] = None
                 continue
             w.is_waiting = False
@@ -326,7 +329,8 @@ cdef class Watchers(EvictionListener):
         self.clear_backlog(filter)
         if self.cached_filter is filter:
             self.cached_event = self.cached_filter = None
-        if others:                              # a new list, as the old one may be being iterated
+        # The index gets a new list, because a caller may be iterating over the old one.
+        if others:
             self.index[index_key] = others
             return 0
         del self.index[index_key]
@@ -386,7 +390,8 @@ cdef class Watchers(EvictionListener):
                 # Bypass Change(...), whose Python code could let other threads run.
                 changes.append(tuple.__new__(Change, (key, value, revision, before)))
         self.cached_event = tuple.__new__(Event, (revision, tuple(changes))) if changes else None
-        self.cached_filter = None if begin.chunk == BACKLOG else filter     # its offsets get reused
+        # An event from a backlog is not cached, because the backlog reuses its offsets.
+        self.cached_filter = None if begin.chunk == BACKLOG else filter
         self.cached_at = begin
         self.cached_end = at[0]
         return self.cached_event
