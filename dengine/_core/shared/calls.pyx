@@ -116,7 +116,8 @@ cdef class SharedCalls(WriteCalls):
 
     cdef Request read(self, bytes key, Result result, object default, uint8_t policy,
                       object timeout):
-        # No key is that long, so a shorter one that is still too long is equally missing.
+        # A key longer than MAX_KEY cannot exist. Cut to MAX_KEY + 1 bytes, it is still missing, and
+        # the request stays small.
         cdef Request request = self.request(READ, key[:MAX_KEY + 1], result, default, timeout)
         request.policy = policy
         return request
@@ -145,7 +146,8 @@ cdef class SharedCalls(WriteCalls):
     def _get_many(self, keys, consistency, timeout):
         cdef uint8_t policy = parse_policy(consistency)
         if type(keys) is list:
-            keys = list(keys)                   # other threads may change it, even during a slice
+            # Copy the list, because other threads may change it, even while it is being sliced.
+            keys = list(keys)
         cdef list names = keys if is_key_list(keys) else check_keys(keys)
         check_timeout(timeout)
         found = self.memory(1 + len(names)).values(names, policy)
@@ -193,7 +195,8 @@ cdef class SharedCalls(WriteCalls):
         return 0
 
     def _commit(self, write, timeout=None):
-        command, convert = <tuple>write         # the attributes of a NamedTuple are slow
+        # Unpack it as a plain tuple, because the attributes of a NamedTuple are slow.
+        command, convert = <tuple>write
         return self.submit(self.request(WRITE, command, CONVERTED, convert, timeout))
 
     def _grant(self, ttl, timeout):

@@ -40,7 +40,8 @@ cdef class Channel:
             self.reconnect()
         elif len(self.pending) == 1 and not self.flushing:
             self.flush()
-        elif not self.flushing:                 # other tasks are likely to add to the same write
+        elif not self.flushing:
+            # Other tasks are likely to submit requests too, so send them all in one later write.
             self.flushing = True
             self.loop.call_soon(self.flush)
         return request.future
@@ -57,7 +58,8 @@ cdef class Channel:
             if self.unsent:
                 del self.unsent[:self.link.send_some(self.unsent, len(self.unsent), False)]
             self.flushing = self.flushing or len(self.unsent) != 0
-        except Disconnected:                    # `receive` handles it, after the last responses
+        except Disconnected:
+            # `receive` handles the disconnection, after it has read the last responses.
             self.unsent.clear()
             self.flushing = False
         if self.flushing and not self.waits_to_write:
@@ -92,7 +94,8 @@ cdef class Channel:
         while (head := link.take()) != NULL:
             self.in_flight -= 1
             request = self.pending.pop(head.id, None)
-            if request is None:                 # it has timed out
+            # The request has already timed out, so nobody waits for this response.
+            if request is None:
                 continue
             try:
                 if request.future.finish(request.finish(head)):
@@ -111,7 +114,9 @@ cdef class Channel:
         cdef list overdue = [id for id, request in self.pending.items()
                              if (<Request>request).deadline_us + GRACE_US < now]
         self.timer = self.loop.call_later(CHECK_S, self.check_deadlines) if self.pending else None
-        if overdue and not self.receive():      # this loop may have been blocked
+        # Read the socket before failing anything. The responses may have arrived in time, while
+        # this event loop was blocked.
+        if overdue and not self.receive():
             for id in overdue:
                 self.fail(id, None)
 

@@ -25,7 +25,8 @@ ctypedef struct Reading:        # one attempt
     uint64_t now_ms             # at least the replicated time; 0 until it is needed
     size_t room                 # bytes that it may still copy
     uint64_t mod_revision       # of the key that was found last, or 0
-    bint failed                 # it met something invalid, too large, or about to expire
+    # The read met something that is invalid, too large, or about to expire.
+    bint failed
 
 
 @cython.final

@@ -118,7 +118,9 @@ cdef class NodeMemory:
         """Map at least `extent` bytes. Unused address space would count against a later limit."""
         cdef size_t size = min(extent, <uint64_t>self.file_size)
         cdef char *to
-        munlock(self.memory, self.size)         # after mlockall, growing would fill the holes
+        # If the application has called mlockall, growing a locked mapping would make the kernel
+        # allocate the holes of the file.
+        munlock(self.memory, self.size)
         size = min(size + size // 4 // HUGE_PAGE * HUGE_PAGE, self.file_size)
         if size <= self.size or not may_map():
             return False
@@ -227,7 +229,8 @@ cdef class NodeMemory:
         cdef list fields = []
         cdef bytes bound = None
         serial, r.roots.tree, r.roots.extent = tree
-        r.roots.earliest_ms = UINT64_MAX        # no lease is looked up: a pin keeps its keys
+        # A pinned tree keeps its keys even if their leases expire, so no lease is looked up.
+        r.roots.earliest_ms = UINT64_MAX
         prefix, start, end, total, walk.reverse, walk.skip_locks = of
         cdef bytes low = max(prefix, start), high = lower_of(end, after(prefix))
         cdef size_t remaining = SIZE_MAX if total is None else <size_t>total
@@ -235,10 +238,12 @@ cdef class NodeMemory:
         walk.low = key_of(low)
         walk.high = key_of(high)
         walk.items = items
-        walk.limit = limit + 1                  # shows whether another page follows
+        # One extra row shows whether another page follows.
+        walk.limit = limit + 1
         if self.memory == NULL or limit == 0:
             return NotImplemented
-        if not self.prepare(&r, max_bytes + MAX_VALUE + 2 * MAX_KEY):   # the last row, the bound
+        # Beyond `max_bytes`, the buffer needs room for the last row and for the next page's bound.
+        if not self.prepare(&r, max_bytes + MAX_VALUE + 2 * MAX_KEY):
             return NotImplemented
         collect(&r, r.roots.tree, &walk)
         cdef size_t count = copy_rows(&r, items, min(walk.count, limit), max_bytes, part, fields)
@@ -439,7 +444,8 @@ cdef void visit(Reading *r, uint64_t address, int above, Walk *walk) noexcept:
     end = copy.node.count
     if walk.high.data != NULL:
         end = search(r, &copy.node, walk.high)
-        if copy.node.height > 0:                # that child may have keys below the bound
+        # In an inner node, the child at `end` may still have keys below the upper bound.
+        if copy.node.height > 0:
             end += 1
     if walk.skip_locks and copy.node.height == 0 and end > first:
         for i in range(<int>min(<size_t>(end - first), walk.limit - walk.count)):

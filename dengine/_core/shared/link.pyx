@@ -189,6 +189,8 @@ cdef class Link:
         self.shrink()
         if failed:
             raise unpack_error(body)
-        if body in (b"\xc2", b"\xc3"):          # closing a store needs no more of MessagePack
+        # These are False and True in MessagePack. Closing a store gets no other response, and so
+        # does not have to import the decoder.
+        if body in (b"\xc2", b"\xc3"):
             return body == b"\xc3"
         return later.msgspec.msgpack.decode(body)

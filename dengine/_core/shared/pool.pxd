@@ -20,7 +20,7 @@ cdef class Pool:
     cdef public list notices        # bodies of calls that need no response, yet to be sent
     cdef public dict channels       # event loop -> Channel
     cdef public bint usable
-    cdef public bint read_only      # the directory is mounted so
+    cdef public bint read_only      # the directory is mounted read-only
 
     cdef int check_usable(self) except -1
     cdef object exchange(self, Request request)     # after `check_usable`

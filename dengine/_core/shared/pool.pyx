@@ -92,7 +92,8 @@ cdef class Pool:
     cdef int send(self, Link link, Request request) except -1:
         cdef bytes frame = request.encode(1, link.node)
         cdef Py_ssize_t sent = 0
-        request.attempts -= 1                   # the node ignores an incomplete frame
+        # The attempt counts only once the whole frame is sent, as the node ignores a partial one.
+        request.attempts -= 1
         while True:
             sent += link.send_some(PyBytes_AS_STRING(frame) + sent, len(frame) - sent, True)
             if sent == len(frame):

@@ -46,7 +46,7 @@ cdef class Request:
     cdef list sessions          # the process's idle sessions
     cdef Session session        # taken from them when the request is first sent
     cdef uint64_t sent_after    # the node's applied index at that time
-    cdef uint32_t attempts      # that may have reached a node
+    cdef uint32_t attempts      # how many attempts may have reached a node
     cdef PendingFuture future   # for an event loop
 
     cdef bytes encode(self, uint32_t id, NodeMemory node)       # one attempt

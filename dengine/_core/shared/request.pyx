@@ -57,7 +57,8 @@ cdef class Request:
             error = unpack_error(body_of(head))
             if self.attempts > 1 and (isinstance(error, (NotProposedError, NoSpaceError))
                                       or error.outcome == "HAS_STOPPED"):
-                error = self.error_for(error)   # the retry was refused, but not the first attempt
+                # Only the retry was refused. The first attempt may still have been applied.
+                error = self.error_for(error)
         # A write with an unknown outcome may still be applied, so its session is not reused.
         if self.session is not None and not (head.status > CONFLICT
                                              and isinstance(error, OutcomeUnknownError)):

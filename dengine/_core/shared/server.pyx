@@ -168,7 +168,8 @@ cdef class Connection:
     def resume_writing(self):
         self.paused = False
         self.calls.backlog.count()
-        if self.driver.loop is not None:        # later, because a write may have called this
+        # Resume in a later callback, because this one may have been called from inside a write.
+        if self.driver.loop is not None:
             self.driver.loop.call_soon(self.resume)
 
     def resume(self):
@@ -250,8 +251,10 @@ cdef class Connection:
                 if self.calls.backlog.must_wait():
                     return False
                 pending.hold = self.calls.backlog.hold(size)
+            # Run a large read-only transaction now if possible, before the writes that have been
+            # waiting behind it.
             if (size > SMALL and pending.is_txn and not self.in_flight
-                    and self.core.may_read(LINEARIZABLE)):      # before writes that waited for it
+                    and self.core.may_read(LINEARIZABLE)):
                 count_instant(&self.core.results.reads)
                 self.respond_to_txn(pending)
                 return True
@@ -344,7 +347,8 @@ cdef class Connection:
 
     cdef int respond_to_read(self, Pending pending, bint is_late=False) except -1:
         if pending.call is None:
-            if self.paused or is_late:          # a later value is at least as fresh
+            # The read can be deferred, since a value that is read later is at least as fresh.
+            if self.paused or is_late:
                 return self.defer(pending)
             return self.respond_with_value(pending.id, pending.key, len(pending.key), pending.pin)
         if unlikely(self.core.table == NULL or self.core.kv.torn):      # the node is stopping
@@ -353,7 +357,9 @@ cdef class Connection:
         if self.paused or is_late or self.calls.backlog.must_wait():
             if read in LARGE_READS:
                 return self.defer(pending)
-            if read is reads.first_page:        # its revision must not wait
+            # This call fixes the scan's revision, so it is not deferred. It returns no rows
+            # instead, which keeps the response small.
+            if read is reads.first_page:
                 args = (*args[:len(args) - 1], 0)
         try:
             result = read(self.driver, self.pins, *args)
@@ -362,7 +368,8 @@ cdef class Connection:
         return self.send_result(pending.id, result)
 
     cdef int defer(self, Pending pending) except -1:
-        pending.connection = None               # avoids a reference cycle
+        # The connection will refer to the request, so drop this link to avoid a cycle.
+        pending.connection = None
         self.confirmed.append(pending)
         return 0
 
@@ -429,7 +436,8 @@ cdef class Connection:
             self.response_bytes = 0
             if self.transport is not None and not self.transport.is_closing():
                 data = responses[0] if len(responses) == 1 else b"".join(responses)
-                if not self.transport.get_write_buffer_size():      # uvloop would send it later
+                # Send directly if nothing is queued, since uvloop would delay the write.
+                if not self.transport.get_write_buffer_size():
                     sent = max(0, send(self.fd, PyBytes_AS_STRING(data), len(data), MSG_NOSIGNAL))
                 if sent < len(data):
                     self.transport.write(memoryview(data)[sent:])

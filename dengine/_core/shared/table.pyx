@@ -63,7 +63,8 @@ cdef class NodeTable:
         cdef bint locked = not PORTABLE and hold_until_exit(<size_t>&table.mutex[0])
         table.alive = table.mutex[0] if locked else ~table.mutex[0]
         table.base = heap_address()
-        table.last_serial = int.from_bytes(os.urandom(7))       # with room to count
+        # Seven random bytes leave room in 64 bits for the serial numbers that follow.
+        table.last_serial = int.from_bytes(os.urandom(7))
         hold_readers(table)
         self.fds = [fd, heap_file()] if locked and heap_file() >= 0 else [fd]
         self.driver = driver
@@ -74,7 +75,8 @@ cdef class NodeTable:
         cdef int slot
         if self.driver is not None:
             hold_readers(self.driver.core.table)
-            for slot in range(PIN_SLOTS):       # `discard_stores` frees even pinned trees
+            # Withdraw all pins from the readers, since `discard_stores` frees even pinned trees.
+            for slot in range(PIN_SLOTS):
                 withdraw(&self.driver.core.table.pins[slot])
             self.driver.core.table = NULL
             self.driver = None
