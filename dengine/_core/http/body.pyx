@@ -62,7 +62,8 @@ def from_base64(text) -> bytes:
     """Decode base64, ignoring line breaks. Raise ValueError for other invalid characters."""
     if type(text) is str and not text.endswith("==="):
         try:
-            return convert(text, bytes)         # four times as fast, but stricter
+            # This decoder is four times as fast as the one below, but rejects some valid input.
+            return convert(text, bytes)
         except ValueError:
             pass
     return a2b_base64(text.replace("\r", "").replace("\n", ""), strict_mode=True)

@@ -178,7 +178,8 @@ cdef class Stream:
         """Make the library send the headers, or continue with the messages and trailers."""
         cdef ng.nghttp2_data_provider provider
         if self.responding:
-            ng.nghttp2_session_resume_data(self.session.raw, self.id)   # fails unless it is waiting
+            # This fails unless the stream is waiting for data, so its result is ignored.
+            ng.nghttp2_session_resume_data(self.session.raw, self.id)
             return 0
         provider.source.ptr = NULL
         provider.read_callback = on_writable
@@ -431,7 +432,8 @@ cdef int append(bytearray buffer, const char *data, size_t size) except -1:
 
 cdef int consume(bytearray buffer, Py_ssize_t size) except -1:
     if size == PyByteArray_GET_SIZE(buffer):
-        return PyByteArray_Resize(buffer, 0)    # faster
+        # Resizing is faster than deleting a slice.
+        return PyByteArray_Resize(buffer, 0)
     del buffer[:size]
     return 0
 

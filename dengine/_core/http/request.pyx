@@ -282,7 +282,8 @@ cdef class RequestReader:
         elif self.key is not None and <size_t>PyBytes_GET_SIZE(self.key) > self.limits.key_bytes:
             self.check_sizes(PyBytes_GET_SIZE(self.key), 0)
         if unlikely(r.expects):
-            if r.problem:                   # the client awaits a response before sending the body
+            # The client waits for a response before it sends the body, so reject the request now.
+            if r.problem:
                 self.fault = r.problem
                 raise Stop
             self.sink.send_continue()
@@ -297,7 +298,8 @@ cdef class RequestReader:
             return 0
         if not self.cluster_name.accepts(given):
             r.auth_problem = OTHER_CLUSTER
-            r.shape.persistence = CLOSE     # a balancer may choose another node for the next one
+            # Close the connection, so that a load balancer can send the next request elsewhere.
+            r.shape.persistence = CLOSE
         elif self.cluster_name.value and given != self.cluster_name.value:
             r.shape.cluster = self.cluster_name.text
         return 0
@@ -308,7 +310,8 @@ cdef class RequestReader:
         cdef Caller caller = self.auth.current_caller()
         if not caller.name and self.auth.authorization is None and not self.auth.certificate:
             r.problem = NO_TOKEN
-        elif not caller.name:                   # the token may not have replicated here yet
+        # The token is unknown, but may be so new that it has not been replicated here yet.
+        elif not caller.name:
             self.respond = self.auth.guard.on_unknown
             r.handled = True
             r.kind = OTHER
@@ -385,14 +388,15 @@ cdef class RequestReader:
                     return BAD_FRAMING
                 if self.auth.hosts == 0:
                     self.auth.hosts = 1     # Host is optional in HTTP/1.0
-                    self.auth.host = None   # left over from the previous request
+                    self.auth.host = None   # clear the previous request's host
                 r.expects = False
                 r.shape.persistence = KEEP_ALIVE
             elif version != "1.1":
                 return BAD_VERSION
         r.auth_problem = self.auth.authorize(method)
         if unlikely(r.auth_problem == BAD_HOST):
-            return BAD_HOST                 # a proxy may have interpreted the request differently
+            # This closes the connection, since a proxy may have read the request differently.
+            return BAD_HOST
         if unlikely(r.other_coding or r.chunked and r.has_length):
             return BAD_FRAMING
         if unlikely(method == b"CONNECT"):

@@ -99,7 +99,8 @@ cdef class Connection(RequestSink):
     cdef uint64_t sent_after
     cdef uint64_t sent_after_ms         # the same moment, in this node's replicated time
     cdef uint64_t responded_ms          # that time at the latest response
-    cdef uint64_t spare_at_us           # from when it may make room, if it is idle
+    # From this time on, the connection may be closed to make room for a new one, if it is idle.
+    cdef uint64_t spare_at_us
     cdef uint64_t read_paused_at        # sweep count at which reading was paused
     cdef bint backlogged        # incoming data may have been waiting since then
     cdef bytes tail             # received data, parsed up to `tail_at`; None if there is none

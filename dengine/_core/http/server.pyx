@@ -77,7 +77,8 @@ cdef class Slot(Waiter):
                 status = LEASE_GONE
             elif status == OK and outcome.number == 0:
                 status = MISSING
-        connection.server.mark_dirty(connection)    # first, so that responses go out before traces
+        # Mark the connection first, so that its responses are sent before traces are exported.
+        connection.server.mark_dirty(connection)
         return connection.finish(self, status, outcome.revision)
 
     cdef tuple origin(self):
@@ -279,7 +280,8 @@ cdef class ResponseWriter:
         if self.task is not None:
             self.stopping = False
             self.task.cancel()
-            self.task = None                    # its CancelledError will refer to this writer
+            # The task's CancelledError will refer to this writer, so avoid a reference cycle.
+            self.task = None
         return 0
 
 
@@ -332,7 +334,8 @@ cdef class Connection(RequestSink):
         self.reader.find = server.find
         self.reader.cluster_name = server.cluster_name
         server.update_clock()
-        self.since = self.sent_after = server.sweeps   # a TLS handshake may precede connection_made
+        # The timeouts start here, since a TLS handshake may precede connection_made.
+        self.since = self.sent_after = server.sweeps
         if server.driver is not None:
             self.responded_ms = server.driver.requests.deadlines.connected_ms()
         self.reading = True
@@ -348,7 +351,8 @@ cdef class Connection(RequestSink):
         if unlikely(self.secure and server.guard is not None):
             self.reader.auth.certificate = server.guard.names_of(transport)
         if server.single_request and server.grace_over:
-            transport.abort()                   # an error response would look like a failed check
+            # Close without a response, because an error would look like a failed health check.
+            transport.abort()
         elif server.single_request:
             server.evict_oldest()
             self.reader.open()
@@ -437,7 +441,8 @@ cdef class Connection(RequestSink):
                 self.run_pipeline()
             self.update_reading()
         except Exception:
-            if not self.transport.is_closing():     # otherwise it broke during a write
+            # If the transport is closing, the connection broke during a write, which is no bug.
+            if not self.transport.is_closing():
                 logger.exception("internal error on an HTTP connection; closing it")
             self.server.out.size = 0
             self.reader.phase = CLOSING
@@ -497,7 +502,8 @@ cdef class Connection(RequestSink):
                         and self.tail is None):
                 return self.close_gracefully()
         if self.reader.phase >= ENDED:
-            read = True                     # input is discarded
+            # Keep reading after the last request. That input is discarded.
+            read = True
         elif self.reading:
             read = not self.must_wait() and self.tail is None
         else:
@@ -590,7 +596,8 @@ cdef class Connection(RequestSink):
             return False
         item = server.core.kv.get(PyBytes_AS_STRING(key), <uint32_t>PyBytes_GET_SIZE(key))
         if unlikely(item != NULL and item.value_size > MEDIUM and must_stream(server, item)):
-            return False                    # streamed later; see `finish`
+            # The value is too large to copy at once, so it is streamed later. See `finish`.
+            return False
         if unlikely(conditions is not None) and item != NULL:
             problem = put_conditional(out, shape, conditions, server.core.kv.revision, item)
         if likely(problem == NONE):
@@ -757,7 +764,8 @@ cdef class Connection(RequestSink):
 
     cdef bint may_start(self, Slot slot) except -1:
         cdef int problem
-        if slot.op == HANDLED:                  # checked in _server/http/admission.py
+        # A handler's request is admitted by _server/http/admission.py instead.
+        if slot.op == HANDLED:
             return True
         if slot.op != GET and not self.server.guard.is_current:
             self.server.await_probe(self)
@@ -825,7 +833,8 @@ cdef class Connection(RequestSink):
 
     cdef int handler_done(self, Slot slot, bytes last) except -1:
         """Complete a handler's slot with the last bytes of its response."""
-        slot.writer.slot = slot.writer.task = None      # the task's context refers to the writer
+        # The task's context refers to the writer, so avoid a reference cycle.
+        slot.writer.slot = slot.writer.task = None
         slot.writer = None
         self.buffered += PyBytes_GET_SIZE(last) - PyBytes_GET_SIZE(slot.command)
         slot.command = None
@@ -859,7 +868,9 @@ cdef class Connection(RequestSink):
             pass
         elif unlikely(item != NULL and item.value_size > MEDIUM and not slot.shape.head_only
                       and must_stream(server, item)):
-            if server.memory is not None and item.value_size > LARGE:       # it may outlive its key
+            # The response may keep the value alive after its key has changed, so the value counts
+            # towards the bound on unsent responses.
+            if server.memory is not None and item.value_size > LARGE:
                 if server.memory.is_full():
                     return self.finish(slot, OVERLOADED, 0)
                 slot.hold = server.memory.share(<size_t>item, item.value_size)
@@ -937,7 +948,8 @@ cdef class Connection(RequestSink):
             server.mark_dirty(self)             # yield to other connections
             return 1
         if not slot.large.started:
-            server.spent += slot.large.item.value_size // 4         # scanned once for its length
+            # The first piece also scans the whole value, to find the length of the response.
+            server.spent += slot.large.item.value_size // 4
         more = slot.large.put_next(&server.out, slot.shape)
         server.spent += server.out.size - before
         if not more:
@@ -990,10 +1002,12 @@ cdef class Connection(RequestSink):
             return 0
         if (self.paused and self.streaming and self.first is not None
                 and server.memory is not None and not server.memory.is_scarce()):
-            return 0                        # a watch waits for its reader
+            # A watch may wait for a slow reader for as long as memory is not scarce.
+            return 0
         if self.paused and self.unacked_bytes() < self.unsent:
             self.unsent = self.unacked_bytes()
-            self.since = server.sweeps      # slow, but still reading
+            # The client is slow but still reading, so its timeout starts again.
+            self.since = server.sweeps
         elif self.paused or self.reader.phase == CLOSING:
             self.transport.abort()
         elif self.first is not None:
@@ -1095,7 +1109,8 @@ cdef class HttpServer:
             object on_refusal=None, object on_large=None):
         cdef uint64_t sweep_ms = max(
             <uint64_t>10, min(<uint64_t>1000, header_timeout_ms // 8, idle_timeout_ms // 8))
-        if guard is not None:                   # end watches soon after a token is revoked
+        # Sweep often, so that watches end soon after their token is revoked.
+        if guard is not None:
             sweep_ms = min(sweep_ms, <uint64_t>250)
         self.driver = driver
         self.core = None if driver is None else driver.core
@@ -1146,8 +1161,9 @@ cdef class HttpServer:
 
     def sockets(self) -> list:
         cdef Connection connection
+        # A closing transport is left out, because its descriptor may already have been reused.
         return [connection.transport.get_extra_info("socket") for connection in self.open
-                if not connection.transport.is_closing()]       # else its fd may have been reused
+                if not connection.transport.is_closing()]
 
     def requests(self) -> dict:
         found = Counter({("other", *what): count for what, count in self.handled.items()})
@@ -1180,7 +1196,8 @@ cdef class HttpServer:
         cdef Connection connection
         self.grace_over = True
         for connection in list(self.open):
-            if connection.secure and connection.reader.phase == CLOSING:    # since before the drain
+            # This connection was already closing before the drain began.
+            if connection.secure and connection.reader.phase == CLOSING:
                 connection.end_tls()
             else:
                 connection.process()
@@ -1272,7 +1289,8 @@ cdef class HttpServer:
         if unlikely(postponed is not None):
             if not self.dirty:
                 self.loop.call_soon(self.flush)
-            self.dirty = postponed + self.dirty             # those just served go last
+            # The postponed connections go first next time, and those that were just served go last.
+            self.dirty = postponed + self.dirty
 
     cdef int forget(self, Connection connection) except -1:
         self.open.pop(connection, None)

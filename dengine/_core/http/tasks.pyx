@@ -101,7 +101,8 @@ cdef class Task:
             Py_DECREF(future)
         if ended:
             return 0
-        if future is None:                      # asyncio.sleep(0)
+        # The coroutine yielded without a future, as asyncio.sleep(0) does.
+        if future is None:
             self.loop.call_soon(self, None, context=self.context)
             return 0
         future._asyncio_future_blocking = False

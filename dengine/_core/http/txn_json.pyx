@@ -90,7 +90,8 @@ cdef int put_results(Out *out, list parts, operations, list results, revision) e
     for i, result in enumerate(results):
         if i:
             put_c(out, b",")
-        for name, fields in (<dict?>operations[i]).items():         # exactly one
+        # An operation is a dict with exactly one item.
+        for name, fields in (<dict?>operations[i]).items():
             put_result(out, parts, name, fields, result, revision)
     return put_c(out, b"]}")
 
