@@ -101,7 +101,8 @@ cdef int fill_streams() noexcept nogil:
             fd = c_open(b"/dev/null", O_RDWR)
             if fd < 0:
                 return -errno
-            if fd >= STREAMS:                       # another thread was faster
+            # Another thread has opened the missing stream meanwhile, so this one is not needed.
+            if fd >= STREAMS:
                 c_close(fd)
     return 0
 
@@ -165,7 +166,8 @@ cdef int64_t do_pwritev(void *ctx, int fd, const iovec *parts, int n,
                         int64_t offset) noexcept nogil:
     cdef int64_t wrote
     while True:
-        if n == 1:                                  # saves the kernel copying the iovec
+        # For a single buffer, pwrite saves the kernel from copying the iovec.
+        if n == 1:
             wrote = c_pwrite(fd, parts.iov_base, parts.iov_len, offset)
         else:
             wrote = c_pwritev(fd, parts, n, offset)
