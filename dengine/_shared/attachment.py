@@ -94,16 +94,20 @@ class Attachment(Pool):
         lock_timeout: float,
         *pickled: str,  # ends with `closed`; in the pickles of 0.10, an unused value precedes it
     ) -> None:
-        LockTimeout(lock_timeout)  # validates it
+        LockTimeout(lock_timeout)  # raises if the timeout is invalid
         self.directory = os.path.abspath(directory)
         self.options = options
         self.wanted = wanted
         self.lock_timeout = lock_timeout
         self.closed = pickled[-1] if pickled else ""  # for ClosedError; the handle sets it
         self.cluster = ""  # the ID of the store, once attached
-        self.is_served = False  # it first attached to `dengine serve`, which others restart
-        self.inherited = b"", 0  # `process` and its applied index, at the fork of this process
-        self.term: int | None = None  # of that process, if it cannot get peers and thus keeps it
+        # Whether this handle first attached to `dengine serve`. Restarting a server is not up to
+        # its clients.
+        self.is_served = False
+        # The node's `process` and its applied index at the time when this process was forked.
+        self.inherited = b"", 0
+        # The term of the node's process, if that node can get no peers and so keeps its term.
+        self.term: int | None = None
         self.has_lost_writes = False
         self.was_open_at_exit = False
         # By machine, the hashes of its code in the node and in the first node; see machine_code.py.
@@ -114,7 +118,9 @@ class Attachment(Pool):
         self.on_link: Callable[[Attachment, Link], None] | None = None  # for each new connection
         self.reload_error = ""
         self.found: os.stat_result | None = None  # the directory, when this handle first saw it
-        with suppress(OSError):  # the kernel lets a read-only mount connect to a socket
+        # Check for a read-only mount, because the kernel would allow a connection to the socket
+        # through it, and with that writes.
+        with suppress(OSError):
             self.read_only = bool(os.statvfs(directory).f_flag & os.ST_RDONLY)
         self._begin()
         register(self)
@@ -183,7 +189,8 @@ class Attachment(Pool):
         wait = NodeWait(self, timeout, opening)
         hold()
         while True:
-            self.node.unmap_if_dead()  # before its successor loads the data again
+            # Release a dead node's memory before its successor loads the same data again.
+            self.node.unmap_if_dead()
             try:
                 self.check_directory()
                 if welcome := greet(self.directory, self.handle, wait.check):
@@ -273,7 +280,8 @@ class Attachment(Pool):
             raise
         finally:
             welcome.close_files()
-        link = Link(welcome.fd, self.node)  # owns the descriptor, even if Ctrl-C discards it
+        # The link owns the descriptor from here on, and closes it even if Ctrl-C discards it.
+        link = Link(welcome.fd, self.node)
         self._links.add(weakref.ref(link, self._links.discard))
         self.has_connected = True
         if not self.usable:  # closed meanwhile
@@ -309,7 +317,8 @@ class Attachment(Pool):
         if self.is_served == node["served"]:
             self.options = options
         self.term = terms[-1][0] if terms and options.from_directory else None
-        if welcome.process != self.process:  # another thread may have been faster
+        # Another thread may already have switched to this process's memory.
+        if welcome.process != self.process:
             self._replace_node(memory, welcome.process)
         self.code = node.get("code", {})
         self.first_code = self.first_code or self.code
@@ -326,7 +335,8 @@ class Attachment(Pool):
             return
         earliest = terms[-1][0] if self.term is None else self.term + 1
         if any(term >= earliest and first <= applied for term, first in terms):
-            self.has_lost_writes = True  # for good, since the log will grow again
+            # The flag is never cleared. The log will grow again, and then hide the loss.
+            self.has_lost_writes = True
             raise self._lost_writes_error()
 
     def _lost_writes_error(self) -> StorageError:
@@ -340,7 +350,8 @@ class Attachment(Pool):
         old = self.node
         self.node = memory
         self.process = process
-        old.unmap()  # its connections may live on
+        # Unmap explicitly, since old connections may keep this object alive.
+        old.unmap()
 
     def _replaced_error(self) -> StorageError:
         return StorageError(
@@ -365,7 +376,8 @@ class Attachment(Pool):
         if (found := self.channels.get(loop)) is None:
             for other, channel in self.channels.copy().items():
                 if other.is_closed():
-                    channel.cancel_timer()  # or it would keep its connection until a collection
+                    # The timer would keep the channel's connection open until a garbage collection.
+                    channel.cancel_timer()
                     self.channels.pop(other, None)
             found = self.channels[loop] = Channel(self, loop)
         return found
@@ -430,7 +442,7 @@ class NodeWait:
         self.timeout = timeout
         self.opening = opening
         self.began = monotonic()
-        self.deaths = 0  # of the helpers that it started
+        self.deaths = 0  # how many of the helpers that it started have died
         self.was_locked = False
         self.lock_wait = LockTimeout(attachment.lock_timeout)
 
@@ -457,7 +469,8 @@ class NodeWait:
         """Wait for an unshared store to close the directory, and raise after `lock_timeout`."""
         if not error.here and may_be_busy(self.attachment.directory):
             return
-        if self.was_locked or error.here:  # at first, it may be a helper that is just starting
+        # The first refusal does not count, as the holder may be a helper that is just starting.
+        if self.was_locked or error.here:
             self.lock_wait.next_delay(error)
             time.sleep(LOCKED_DELAY_S)
         self.was_locked = True
@@ -478,7 +491,7 @@ def attachment_for(
 ) -> Attachment:
     """`chosen` names settings that the node must have even if they are defaults."""
     if health is not None:
-        dengine._node.ports.engine_port(config, *health)  # validates it
+        dengine._node.ports.engine_port(config, *health)  # raises if the address is invalid
     options = options_of(config, from_directory, machines, None if health is None else [*health])
     seconds = config.cluster.lock_timeout_ms / 1000 if lock_timeout is None else lock_timeout
     wanted = {} if isinstance(config, Section) else required(options, chosen)

@@ -42,7 +42,8 @@ class SharedHandle(SharedCalls):
         return later.copy.deepcopy(self)
 
     def __del__(self) -> None:
-        if self._attachment.usable:  # not after exit, when the modules' globals may be gone
+        # After exit the attachment is unusable, and the modules' globals may already be gone.
+        if self._attachment.usable:
             self._attachment.close(wait=False)
 
 
@@ -95,7 +96,8 @@ class SharedMachine(MachineProxy):
         """Raise ConfigError if the node would run older code than this process has."""
         assert self._kind is not None
         attachment = self._attachment
-        if not attachment.code:  # it has not met its node yet
+        # The hashes of the node's code are known only after the first connection.
+        if not attachment.code:
             in_loop = "asyncio" in sys.modules and sys.modules["asyncio"]._get_running_loop()
             attachment.connect(LOOP_WAIT_S if in_loop else timeout or CONNECT_S).shutdown()
         code = attachment.code

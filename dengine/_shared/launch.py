@@ -72,7 +72,8 @@ class Launch(ExitStack):
 
     def _reap(self, pid: int) -> None:
         with suppress(OSError):  # the application may have reaped it
-            if os.waitpid(pid, os.WNOHANG)[0] == 0:  # it exits once it has forked the helper
+            # This child only forks the helper and exits, so it should not be running any more.
+            if os.waitpid(pid, os.WNOHANG)[0] == 0:
                 os.kill(pid, signal.SIGKILL)
                 os.waitpid(pid, 0)
         if helper := re.search(ANY_PID, self.output):
@@ -128,7 +129,9 @@ def claim(directory: str, waited_s: float) -> Iterator[bool]:
                 fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, byte)
             except (BlockingIOError, PermissionError):
                 claimed = False
-        except OSError as error:  # the helper explains other errors, or may not mind them
+        except OSError as error:
+            # Only a denied access is raised. The helper reports other errors better, or may not be
+            # affected by them.
             if error.errno == errno.EACCES:
                 raise
         yield claimed

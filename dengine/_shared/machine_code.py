@@ -98,7 +98,8 @@ def is_newer(running: Code, first: Code, kind: type) -> bool:
         return True
     if running[MODULES] == first.get(MODULES):
         return False
-    # An image may give all releases one time of modification, or install an old one late.
+    # Neither time suffices alone. A container image may give all releases the same time of
+    # modification, and an old release may be installed after a newer one.
     (modified, installed), own = running.get(TIMES, (0, 0)), times_of(kind)
     return bool(modified >= own[0] and installed > own[1])
 
@@ -190,9 +191,11 @@ def send_refusals(attachment: Attachment, link: Link) -> None:
         if code is not (current := attachment.code):
             refused = refusals(attachment, name, kind)
             attachment.checked[name, kind] = current, refused
-        if refused and TIMES in current.get(name, ()):  # 0.10 lacks the call
+        # A node of version 0.10 does not have this call, and reports no TIMES either.
+        if refused and TIMES in current.get(name, ()):
             reasons = {each: refusal(attachment, what) for each, what in refused.items()}
-            with suppress(Disconnected):  # the link's user finds that out
+            # Whoever uses the link next will notice the disconnection.
+            with suppress(Disconnected):
                 start_stream(link, msgpack.encode(("refuse_methods", (name, reasons))), REPLY_S)
                 if not link.receive(REPLY_S):
                     link.shutdown()

@@ -180,7 +180,9 @@ def check_agreement(directory: str, wanted: Mapping[str, object], running: Optio
         for name, field in dengine.config._schema.FIELDS.items()
     } | running.values()
     for name, value in wanted.items():
-        found = values.get(name, value)  # the pickle of a later release may want an unknown one
+        # A handle that a later release has pickled may want a setting that this one does not know.
+        # Such a setting counts as agreed.
+        found = values.get(name, value)
         if found == value or (name == "machines" and is_subset(value, found)):
             continue
         show = dengine.config._schema.show

@@ -66,7 +66,8 @@ class BaseRemotePin(Generic[S]):
 
     def __reduce__(self) -> tuple[object, ...]:
         state = {"revision": self.revision, "_count": self._count}
-        return type(self), (self._calls, self._timeout), state  # IDs are unique only in a process
+        # The pin's ID is left out, because IDs are unique only within a process.
+        return type(self), (self._calls, self._timeout), state
 
     def __len__(self) -> int:
         return self._count
@@ -148,7 +149,8 @@ class BaseRemoteScan(Generic[P]):
         self._part = part
         self.buffer: deque[Any] = deque()
         self._items = FIRST_PAGE_ITEMS
-        page, pin.page = pin.page, None  # only the first scan gets it
+        # The page that came with the pin goes to the first scan only.
+        page, pin.page = pin.page, None
         if page is not None:
             self._advance(of, page, self.buffer)
 
@@ -166,7 +168,8 @@ class BaseRemoteScan(Generic[P]):
         start, end = (read.start, bound) if read.reverse else (bound, read.end)
         limit = read.limit and read.limit - len(page.rows)
         rest = Range(read.prefix, start, end, limit, read.reverse, read.skip_locks)
-        # Another thread may have been faster. Without a call, nothing can interrupt this block.
+        # Another thread may already have advanced the range. This block contains no call, so
+        # nothing can interrupt it between the check and the update.
         if self.range is read and self._pin is not None:
             self.range = rest
             self._items = PAGE_ITEMS
@@ -181,7 +184,8 @@ class RemoteScan(BaseRemoteScan["RemotePin"], Iterator[Any]):
     def take(self, limit: int, max_bytes: int) -> list[Any]:
         rows = [*self.buffer]  # the page that came with the pin
         self.buffer.clear()
-        while not rows and self._pin is not None:  # a page may have had only locks
+        # A page can be empty if all its keys were locks, which scans skip.
+        while not rows and self._pin is not None:
             self._read(limit, max_bytes, rows)
         return rows
 
@@ -213,7 +217,8 @@ class AsyncRemoteScan(BaseRemoteScan["AsyncRemotePin"]):
     async def take(self, limit: int, max_bytes: int) -> list[Any]:
         rows = [*self.buffer]  # the page that came with the pin
         self.buffer.clear()
-        while not rows and self._pin is not None:  # a page may have had only locks
+        # A page can be empty if all its keys were locks, which scans skip.
+        while not rows and self._pin is not None:
             rest = self.range
             page = await self._pin.read_page(rest, self._part, limit, max_bytes)
             self._advance(rest, page, rows)

@@ -57,13 +57,16 @@ class Stream:
                 if (link := self._link) is None:
                     link = await self._connect(min(max(seconds, MIN_START_S), CONNECT_S))
                     start_stream(link, msgpack.encode(self._call()), MIN_START_S)
-                    self._link = link  # only now, or Ctrl-C could leave one that stays silent
+                    # Keep the link only once the stream has started. Otherwise Ctrl-C could leave a
+                    # link on which no message ever arrives.
+                    self._link = link
                     continue
                 message = await self._receive(link, min(max(end - monotonic(), 0), CONNECT_S))
             except Disconnected:
                 self._link = None
                 continue
-            except Error:  # it ends the stream, and the next call starts another
+            except Error:
+                # An error ends the stream. The next call starts another one.
                 self._link = None
                 raise
             if message is not None or monotonic() >= end:
@@ -152,12 +155,14 @@ class SharedWatch(BaseWatch, Watch):
         timeout: float | None,
     ) -> None:
         super().__init__(Stream, calls, keys, since, previous, timeout)
-        self._lock = threading.RLock()  # only its owner can release it
+        # An RLock can be released only by its owner, which `__next__` relies on.
+        self._lock = threading.RLock()
         run_blocking(self._begin())
 
     def __next__(self) -> Event:
         end = monotonic() + self._timeout
-        try:  # Ctrl-C may come as `acquire` returns
+        # `acquire` is inside the try, because Ctrl-C may arrive just as it returns.
+        try:
             if not self._lock.acquire(timeout=min(self._timeout, threading.TIMEOUT_MAX)):
                 raise watch_timeout()
             event = run_blocking(self._next(end))
