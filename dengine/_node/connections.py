@@ -74,7 +74,8 @@ class Connections:
         self._listening: asyncio.Task[None] | None = None
         self._lost: dict[Peer, asyncio.Event] = {}  # set when a dialled connection ends
         self._refused: set[Peer] = set()  # dialled connections whose refusal has been logged
-        self._configured = {m.id: m.address for m in config.cluster.initial_cluster}  # settings
+        # The addresses in the settings, which may differ from those in the log.
+        self._configured = {m.id: m.address for m in config.cluster.initial_cluster}
 
     @property
     def members(self) -> dict[int, str]:
@@ -86,13 +87,15 @@ class Connections:
         self._sole = SoleMember(self.config, self.identity, self.driver)
         if self.config.cluster.peers:
             with contextlib.suppress(ConfigError):  # an Engine can do without a port
-                await self.listen()  # first, so that two such nodes cannot miss each other
+                # Listen before querying the peers, so that two such nodes that start together
+                # cannot miss each other.
+                await self.listen()
         await self._sole.check()
 
     def keep_alive(self) -> None:
         """Close silent connections, and ping idle ones."""
         ping_us = int(self.min_timeout_s * 5e5)  # half of the minimum election timeout
-        silent_us = int(self.min_timeout_s * 3e6)  # three of them
+        silent_us = int(self.min_timeout_s * 3e6)  # three minimum election timeouts
         for peer in list(self._peers.values()):
             peer.keep_alive(ping_us, silent_us)
         for peer in list(self._pending):
@@ -113,9 +116,12 @@ class Connections:
     async def wait_closed(self) -> None:
         try:
             await asyncio.gather(*self._dialling.values(), return_exceptions=True)
-            self.close()  # connections that were established meanwhile
+            # Close again, since connections may have been established during the wait.
+            self.close()
             await asyncio.sleep(0)
-        finally:  # these refer back to it, which would keep the node's data until a collection
+        finally:
+            # The tasks and servers refer back to this object. That cycle would keep the node's data
+            # in memory until a garbage collection.
             self._dialling.clear()
             self._servers.clear()
 
@@ -212,7 +218,9 @@ class Connections:
         if not certificate or any(is_for(certificate, host) for host in hosts):
             return None
         if not hosts and is_of_node(transport.get_extra_info("ssl_object").getpeercert(True)):
-            return None  # it joined while this node was down, so its address is not known yet
+            # The peer is a node that joined while this one was down, so there is no address to
+            # compare its certificate with yet.
+            return None
         return (
             f"its certificate is for {', '.join(hosts_in(certificate)) or 'no host'}, but node "
             f"{node} is at {' or '.join(hosts) or 'an unknown address'}"
@@ -246,7 +254,9 @@ class Connections:
                         node, address, resolver.reason(error), formed=self._is_formed()
                     )
             except asyncio.CancelledError:
-                return  # a task keeps that exception, whose frames hold the task and the node
+                # Return instead of raising. A task keeps its exception, whose frames would hold the
+                # task and the node in a reference cycle.
+                return
             finally:
                 del self._lost[peer]
                 self._refused.discard(peer)
@@ -267,12 +277,14 @@ class Connections:
             timeout.reschedule(self.loop.time() + HANDSHAKE_S)
             await self.loop.create_connection(lambda: peer, sock=connection, **tls)
 
-        self._pending.add(peer)  # first, as the handshake may finish before dial() returns
+        # Register the peer first, as its handshake may finish before dial() returns.
+        self._pending.add(peer)
         try:
             async with asyncio.timeout(CONNECT_S) as timeout:
                 await dial(self.identity, host, port, begin)
         except BaseException:  # also when cancelled
-            if peer.transport is None:  # so the loop will not report the loss
+            # Without a transport, the loop will not report the lost connection, so do it here.
+            if peer.transport is None:
                 peer.connection_lost(None)
             raise
 

@@ -278,7 +278,7 @@ class Directory:
         self.missing_files = MissingFiles(self.files)
         self._closing = False
         self._closer: threading.Thread | None = None  # a snapshot thread that called `close`
-        self.serving = False  # until then, snapshots are written at full speed
+        self.serving = False  # until the node serves, snapshots are written at full speed
         self._limiter = LogRateLimiter()
         self._threads: dict[Work, threading.Thread] = {}
         self.socket: later.socket.socket | None = None  # see `listen`
@@ -292,15 +292,19 @@ class Directory:
             self._lock.acquire()
             self._holder.acquire()
             self.owner = owner_of(self.files.stat("meta"))
-            with contextlib.suppress(OSError, LockedError):  # only `listen` depends on it
+            # A stale socket that cannot be removed matters only to `listen`, so go on.
+            with contextlib.suppress(OSError, LockedError):
                 self._remove_stale_socket()
             with contextlib.suppress(PermissionError):  # the parent may be execute-only
-                sync_directory(os.path.dirname(self.path))  # an earlier start may have skipped it
+                # The parent is synced at every start, as the one that created this directory may
+                # not have got that far.
+                sync_directory(os.path.dirname(self.path))
             self.files.sync()
         except OSError as error:
             self.close()
             raise unusable(self.path, error) from None
-        except BaseException:  # from a signal handler; the caller cannot close it
+        # A signal handler has raised. The caller never gets this object, so close it here.
+        except BaseException:
             self.close()
             raise
 
@@ -310,9 +314,12 @@ class Directory:
         if files.stat("meta"):
             return
         for name, own in OVERWRITTEN.items():
-            if files.is_foreign(name, own) and not files.stat("meta"):  # another opener was faster
+            # Look for `meta` again, since another process may just have created a store here.
+            if files.is_foreign(name, own) and not files.stat("meta"):
                 raise files.foreign_error(name)
-        lock = files.stat("lock")  # other programs write their pid too, but do not keep it private
+        # Other programs also write their pid into a file named `lock`, but unlike dengine they
+        # leave it accessible to other users.
+        lock = files.stat("lock")
         if lock and lock.st_size and lock.st_mode & 0o077 and not files.stat("snapshot"):
             raise files.foreign_error("lock")
 
@@ -347,10 +354,13 @@ class Directory:
             listener = later.socket.socket(later.socket.AF_UNIX)
             self._remove_stale_socket()
             if not PORTABLE:
-                os.fchmod(listener.fileno(), FILE_MODE)  # the file gets this mode
+                # On Linux, the file that bind() creates gets the socket's mode.
+                os.fchmod(listener.fileno(), FILE_MODE)
             with self.files.address(SOCKET_FILE) as address:
                 listener.bind(address)
-            if PORTABLE:  # in time, as connections are refused until listen()
+            # Elsewhere the mode is set afterwards. That is soon enough, because connections are
+            # refused until listen().
+            if PORTABLE:
                 os.chmod(
                     SOCKET_FILE,
                     FILE_MODE,
@@ -562,16 +572,21 @@ class Directory:
         own = threading.current_thread()
         interrupt: BaseException | None = None
         for thread in list(self._threads.values()):
-            while thread is not own and thread.is_alive():  # it stops after its current slice
+            # A snapshot thread stops after its current slice, so this wait is short.
+            while thread is not own and thread.is_alive():
                 try:
                     thread.join()
-                except BaseException as error:  # from a signal; keep the lock until it stops
+                except BaseException as error:
+                    # A signal handler has raised. The directory must stay locked until the thread
+                    # has stopped, so the exception is raised afterwards.
                     interrupt = error
         self.close_socket(remove=True)
         owner, self.owner = self.owner, None
         if owner and (problem := chown_tree(self.files, owner)):
             log.warning("%s", problem)
-        if own not in self._threads.values():  # garbage collection may close from a snapshot thread
+        # A garbage collection may call this from a snapshot thread, which cannot wait for itself.
+        # The unlocking is then left to that thread.
+        if own not in self._threads.values():
             self._unlock()
         else:
             self._closer = own

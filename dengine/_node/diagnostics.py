@@ -72,8 +72,8 @@ class Diagnostics:
         self._limiter = LogRateLimiter()
         self._checked = 0.0
         self._checked_cpu = 0.0  # the CPU time of the node's thread at that check
-        self._ticked_cpu = 0.0  # and at the last tick
-        self.longest_delay_s = 0.0  # of a tick, in that CPU time
+        self._ticked_cpu = 0.0  # its CPU time at the last tick
+        self.longest_delay_s = 0.0  # the longest delay of a tick, in that CPU time
         self._slow = False  # whether the disk was slow at the last check
         self._unavailable: str | None = None  # why the node could not serve at the last check
         self._transfers: set[tuple[int, int]] = set()  # (receiver, index) at the last check
@@ -206,7 +206,8 @@ class Diagnostics:
                 "blocked, or other code held its thread or the GIL",
                 "paused",
             )
-        disk_s -= paused  # the sync may have finished meanwhile
+        # Do not blame the disk for a pause, during which the sync may have finished.
+        disk_s -= paused
         self._checked, self._checked_cpu = now, cpu
         before, self._slow = self._slow, disk_s > SLOW_S
         if self._slow and not before:

@@ -53,7 +53,8 @@ class Downtime:
         self._saved = saved = read_offsets(files)
         self._warned = False
         is_new = downtime.is_new(driver)
-        downtime.set_wall_offset(driver, 0)  # that of the snapshot may be outdated
+        # Clear the offset that came with the snapshot, since it may be outdated.
+        downtime.set_wall_offset(driver, 0)
         if counts is None:
             counts = default if is_new else self._counts
         if saved is None and files.is_foreign(CLOCK_FILE, OWN):
@@ -70,12 +71,14 @@ class Downtime:
             wall_ms, boot_ms = downtime.system_clocks(driver)
             if saved is None:
                 now_ms = 0
-            elif saved.boot and saved.boot == self._boot:  # this clock cannot be set
+            # Within the same boot, use the time since boot, which nobody can set.
+            elif saved.boot and saved.boot == self._boot:
                 now_ms = boot_ms - saved.boot_ms
             else:
                 now_ms = wall_ms - saved.wall_ms
             downtime.resume(driver, max(now_ms, 0))
-        if is_new:  # before its first entry, so that a crash cannot lose the choice
+        # A new store records the choice before its first entry, so that a crash cannot lose it.
+        if is_new:
             self.update(driver)
 
     def update(self, driver: Driver) -> None:
@@ -105,7 +108,9 @@ class Downtime:
             self._files.sync()
             self._counts = False
             return
-        wall_ms, boot_ms = downtime.system_clocks(driver)  # last, so a delay only prolongs TTLs
+        # Read the system's clocks after the store's, so that a delay between the two can only
+        # prolong TTLs.
+        wall_ms, boot_ms = downtime.system_clocks(driver)
         now = Offsets(wall_ms - now_ms, self._boot, boot_ms - now_ms)
         saved = self._saved
         downtime.set_wall_offset(driver, now.wall_ms)

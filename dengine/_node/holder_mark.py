@@ -42,7 +42,8 @@ class HolderMark:
         self.files = files
         self.mark: Mark | None = None
         self.on_lost: Callable[[], None] | None = None
-        self._stop: SimpleQueue[None] = SimpleQueue()  # Ctrl-C can leave an Event locked
+        # This is a queue and not an Event, because Ctrl-C can leave an Event locked.
+        self._stop: SimpleQueue[None] = SimpleQueue()
         self._thread: threading.Thread | None = None
 
     def acquire(self) -> None:
@@ -67,7 +68,9 @@ class HolderMark:
             files, HOLDER_FILE, first, WATCH_S / 2, taken_over(files)
         )
         mark.renew()
-        if is_abandoned:  # another opener that has watched it too may remove the new one
+        # Another process may also have found the old mark abandoned, and may remove this new one.
+        # So wait, and then check that it is still there.
+        if is_abandoned:
             time.sleep(RENEW_S)
         if not mark.renew():
             raise open_elsewhere(files)
@@ -86,7 +89,8 @@ class HolderMark:
             return
         self._stop.put(None)
         if self._thread is not None:
-            with suppress(RuntimeError):  # it has not started, or is this thread
+            # join() raises if the thread has not started, or if it is the current one.
+            with suppress(RuntimeError):
                 self._thread.join()
         if mark.renew():
             with ignoring(OSError):

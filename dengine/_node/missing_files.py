@@ -42,7 +42,9 @@ class MissingFiles:
         self.due = monotonic() + CHECK_S
         self.loss = ""  # what the last check found
         self.saving: SnapshotRequest | None = None
-        self.has_lost_log = False  # since the last check; the core may have rewritten it by now
+        # Whether log files were deleted since the last check. The core may have written them again
+        # by now, so the check itself might not notice.
+        self.has_lost_log = False
         self.reopen_log: Callable[[], None] = lambda: None  # for a log in the same directory
         self.check_clock: Callable[[], None] = lambda: None
 

@@ -37,7 +37,8 @@ class NoMachines:
     def __init__(self, driver: Driver, directory: str) -> None:
         self.driver = driver
         self.directory = directory
-        self.machine_log: MachineLog | None = None  # a snapshot from the leader replaces it
+        # Installing a snapshot from the leader replaces this object.
+        self.machine_log: MachineLog | None = None
         self.has_announced = False  # the log says that this node has commands
         self.loop: asyncio.AbstractEventLoop | None = None  # while the node serves
         self.withdrawing: asyncio.Task[None] | None = None

@@ -130,12 +130,15 @@ class Node:
     # ------------------------------------------------------------------------------- life cycle
     async def start(self) -> None:
         """Start the workers, connections and timers. Raise ConfigError if the port is unusable."""
-        for warning in self.driver.core.warnings:  # from recovery; do not mask their numbers
+        # These warnings are from recovery. Each is reported with its own numbers.
+        for warning in self.driver.core.warnings:
             self.diagnostics.report(logging.WARNING, warning)
         self.driver.core.warnings.clear()
         access = self.config.access
         if not self.from_directory or access.audit_file or access.audit_prefixes:
-            self.audit.resume()  # a look at the data must not divert the lines from the trail
+            # A process that only looks at the data has no audit settings. It leaves the trail
+            # alone, or it would consume lines that belong in the node's audit file.
+            self.audit.resume()
         if len(self.members) > 1:
             await self.connections.listen()
         elif self.driver.core.single_node and not self.from_directory:
@@ -173,7 +176,8 @@ class Node:
         for timer in self._timers.values():
             timer.cancel()
         self._close_connections()
-        if self._closed:  # possibly by abandon(), before the loop resumed
+        # The node is already closed, possibly by abandon() before the loop resumed.
+        if self._closed:
             return
         self._closed = True
         for ended in self._snapshot_requests:
@@ -185,7 +189,8 @@ class Node:
             if self._wakeup is not None:
                 self.loop.remove_reader(self._wakeup.reader)
             self._release()
-            self._reloading = None  # it refers back to the node, and so would keep its data
+            # The task refers back to the node, and so would keep the node's data in memory.
+            self._reloading = None
         await logs.delivered()
 
     def abandon(self) -> None:
@@ -269,7 +274,8 @@ class Node:
         if not self.failed.done():
             self.failed.set_exception(error)
             self.failed.exception()  # already logged, so mark it as retrieved
-        self.loop.call_soon(self._close_connections)  # not during the current step
+        # This is called during a step, which may still use the connections.
+        self.loop.call_soon(self._close_connections)
 
     def _close_connections(self) -> None:
         if self._reloading is not None:
@@ -279,7 +285,8 @@ class Node:
         self.connections.close()
 
     def _on_role_change(self) -> None:
-        for listener in self.on_role:  # first, since an application's log handler may raise
+        # Call the listeners before logging, since an application's log handler may raise.
+        for listener in self.on_role:
             listener()
         state = status.report(self.driver)
         current = (state["term"], state["leader"], state["role"])
@@ -333,7 +340,8 @@ class Node:
                     if leader == self.id and not status.transfer_target(self.driver):
                         break
                     changed.clear()
-                    with contextlib.suppress(TimeoutError):  # an abort may not change the role
+                    # Poll as well as wait, because an aborted transfer need not change the role.
+                    with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(TICK_S):
                             await changed.wait()
         except TimeoutError:
@@ -393,7 +401,8 @@ class Node:
         seconds = LAST_SNAPSHOT_S + status.next_snapshot(self.driver) / LAST_SNAPSHOT_BYTES_PER_S
         try:
             async with asyncio.timeout(seconds):
-                # One that is under way may have the last entry, but not the saved state.
+                # Wait for a snapshot that is already being written, and then take another. That one
+                # may have the last entry, but not the machines' saved state.
                 while status.is_writing_snapshot(self.driver):  # noqa: ASYNC110
                     await asyncio.sleep(TICK_S)
                 await self._write_snapshot(is_outdated=True)
@@ -406,7 +415,9 @@ class Node:
         self._snapshot_requests[ended] = SnapshotRequest(self.driver, self.files, is_outdated)
         ended.add_done_callback(self._snapshot_requests.pop)
         await ended
-        if report["snapshot"] < report["applied"]:  # or it has kept the one that it had
+        # If the snapshot was already up to date, the node may have kept it instead of writing a new
+        # one with this state.
+        if report["snapshot"] < report["applied"]:
             self._machines_on_disk = saved
 
     def _check_snapshot_requests(self) -> None:
@@ -438,7 +449,9 @@ class Node:
         """Return whether this node can serve reads with its default read policy."""
         if self.config.raft.read_consistency.default_policy == "EventualRead":
             return self.driver.core.failed is None and not self.driver.core.is_empty
-        if self._waits_for_machines():  # a rollout must notice a program that cannot run the log
+        # A node whose program cannot run the log's commands is not ready, so that a rollout of that
+        # program stops.
+        if self._waits_for_machines():
             return False
         return self.driver.core.unavailable is None and (self.is_primary() or self.is_replica())
 

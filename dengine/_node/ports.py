@@ -275,7 +275,8 @@ def _bind(number: str, port: int) -> socket.socket:
     sock = socket.socket(family, kind, protocol)
     _cover_ipv4(sock)
     try:
-        if PORTABLE:  # only Linux can undo listen(), so just bind, exclusively if possible
+        # Only Linux can undo listen(). Elsewhere just bind the port, exclusively if possible.
+        if PORTABLE:
             with suppress(OSError):
                 sock.bind(where)
                 return sock
@@ -284,7 +285,8 @@ def _bind(number: str, port: int) -> socket.socket:
         if PORTABLE:
             return sock
         sock.listen(1)  # raises if another process is listening
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)  # or others could bind it too
+        # Turn the option off again, or other processes could bind the port too.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
         sock.shutdown(socket.SHUT_RD)  # stop listening, but keep the port
     except OSError:
         sock.close()

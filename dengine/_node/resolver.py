@@ -34,7 +34,8 @@ async def connect(host: str, port: int) -> socket.socket:
     try:
         connection = await start_connection(found, happy_eyeballs_delay=NEXT_S)
     except OSError as error:
-        traceback.clear_frames(error.__traceback__)  # a cycle there would keep a closed node's data
+        # The frames form a reference cycle, which would keep a closed node's data in memory.
+        traceback.clear_frames(error.__traceback__)
         raise
     # The library drops a cancellation that arrives while it ends the attempts that lost.
     if (task := asyncio.current_task()) and task.cancelling():

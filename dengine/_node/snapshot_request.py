@@ -31,7 +31,9 @@ class SnapshotRequest:
         with ignoring(OSError):  # the directory may have been closed
             is_missing |= bool(name := newest_snapshot(driver)) and not files.stat(name)
         written, self._failed = self._counts()
-        self._written = written + is_missing  # a replacement may have the same index
+        # A replacement may have the same index as the old snapshot, so only the count of snapshots
+        # written can show that it is done.
+        self._written = written + is_missing
         self._target = control.request_snapshot(driver, is_missing)
 
     def _counts(self) -> tuple[int, int]:

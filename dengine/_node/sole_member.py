@@ -74,7 +74,8 @@ class SoleMember:
         self._has_unique_id = self._own["cluster"] == self._own["incarnation"]  # a random one
         self._addresses = {member.id: member.address for member in config.cluster.peers}
         self._recorded = control.rivals(driver) & self._addresses.keys()
-        self._awaited = set(self._recorded)  # those that have not shown yet that they are empty
+        # The recorded rivals that have not yet shown that they are empty.
+        self._awaited = set(self._recorded)
         self._all_empty = asyncio.Event()
         self._querying: asyncio.Task[None] | None = None
 
@@ -158,13 +159,16 @@ class SoleMember:
             if hello and self._is_newer(hello):
                 grown.add(node)
             elif hello and hello["cluster"] != self._own["cluster"]:
-                is_empty = hello["last"] == 0  # it has only learned the ID from a forgotten node
+                # A peer with an empty log has no data of that cluster. It has only learned the ID
+                # from a node that has since been forgotten.
+                is_empty = hello["last"] == 0
                 if not (is_empty and self._own["has_served"]):
                     foreign.add(node)
         return grown, foreign
 
     def _is_newer(self, hello: Hello) -> bool:
-        own = status.identity(self._driver)  # it may have added a member in the meantime
+        # Read the identity again, since this node may have added a member in the meantime.
+        own = status.identity(self._driver)
         return hello["cluster"] == own["cluster"] and hello["config"] > own["config"]
 
     def _refusal(self, rivals: set[int], text: str) -> FormatError:

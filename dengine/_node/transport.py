@@ -70,7 +70,9 @@ class Handshake:
         self.connection = connection
         self.host = host
         self.waits_for_client = False
-        self.waited_s = 0.0  # for it, counted in sweeps so that a blocked loop adds little
+        # The time spent waiting for the client. It is counted in sweeps, so that a blocked loop
+        # adds little to it.
+        self.waited_s = 0.0
 
 
 async def listen(
@@ -108,15 +110,18 @@ class Listener:
         self._http2 = http2
         self._limiter = LogRateLimiter()
         self._handshakes: dict[asyncio.Task[None], Handshake] = {}
-        self._turns = Queue()  # its own, so that no request and no other port holds them up
+        # Each listener has its own queue, so that neither requests nor other ports hold up its
+        # handshakes.
+        self._turns = Queue()
         self._timer: asyncio.TimerHandle | None = None
-        self._is_accepting = False  # by a reader of its own
-        self._server: asyncio.AbstractServer | None = None  # uvloop's
+        self._is_accepting = False  # whether this object's own reader accepts connections
+        self._server: asyncio.AbstractServer | None = None  # set if uvloop accepts them instead
 
     async def start(self, backlog: int) -> None:
         port = self._port
         port.setblocking(False)
-        if port.family != socket.AF_UNIX:  # its connections inherit this
+        # Accepted connections inherit this option from the listening socket.
+        if port.family != socket.AF_UNIX:
             port.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         is_uvloop = isinstance(self._loop, getattr(sys.modules.get("uvloop"), "Loop", ()))
         if self._identity is None and is_uvloop:
@@ -193,14 +198,17 @@ class Listener:
 
     def _on_handshake_done(self, task: asyncio.Task[None]) -> None:
         handshake = self._handshakes.pop(task)
-        if task.cancelled():  # before it started
+        # A task that is cancelled before it starts never runs, so its socket is closed here.
+        if task.cancelled():
             handshake.connection.close()
         self._resume()
 
     async def _connect(self, handshake: Handshake) -> None:
         """Perform the handshake. The protocol is created first, so that its timeouts start now."""
         connection, protocol = handshake.connection, self._factory()
-        spare = None  # for sending the alert, as the loop closes the original on failure
+        # The loop closes the socket if the handshake fails, so the TLS alert is sent through a
+        # duplicate.
+        spare = None
         try:
             context = None
             if self._identity is not None:
@@ -267,7 +275,8 @@ class Listener:
     def _refuse(self, connection: socket.socket, host: str) -> None:
         with suppress(OSError):
             if not self._peers:
-                connection.recv(1 << 16)  # unread input would reset the connection
+                # Read the request first, since closing with unread input resets the connection.
+                connection.recv(1 << 16)
                 connection.send(PLAIN % (len(USE_HTTPS), USE_HTTPS))
                 connection.shutdown(socket.SHUT_WR)
         connection.close()
