@@ -78,7 +78,8 @@ class Deferred:
         self.reads: dict[int, float] = {}  # ID: deadline
         self.recorded: dict[int, float] = {}  # ID: a time of use that the store has
         self.recorded_at = self.record_at = 0.0  # on the wall clock, which a read needs anyway
-        self.ample_until = 0.0  # likewise; reads before then need not be noted
+        # Until this time on the wall clock, the cache has ample room, so reads are not noted.
+        self.ample_until = 0.0
         self.retry_at = self.cleanup_at = 0.0  # monotonic
         self.overwritten: list[Record] = []
         self.overwritten_bytes = 0
@@ -206,7 +207,9 @@ class Entries:
                     then.append(index.set_use(header, now))
             if then:
                 await index.commit([], then)
-        except Error:  # a read needs no quorum for writes, no free space and no right to write
+        except Error:
+            # Recording must not make the read fail, since a read needs no quorum for writes, no
+            # free space and no right to write.
             deferred.retry_at = monotonic() + RECORD_AFTER_ERROR_S
 
     # ------------------------------------------------------------------------------------ writes
@@ -229,7 +232,8 @@ class Entries:
                     await self.set(key, payloads[key], deadline)
                     progress.count += 1
                 return []
-            if size <= min(BATCH_BYTES, self.max_bytes // 8):  # as old and new entries must fit
+            # A batch must be small, because its old and new entries have to fit side by side.
+            if size <= min(BATCH_BYTES, self.max_bytes // 8):
                 while not await self.overwrite(payloads, deadline):
                     await self.make_room(size)
                 progress.count += len(keys)
@@ -375,14 +379,16 @@ class Entries:
         ):
             if is_due:
                 deferred.cleanup_at = monotonic() + CLEANUP_S
-            with suppress(Error):  # the write itself has succeeded
+            # A failed cleanup is not reported, because the write itself has succeeded.
+            with suppress(Error):
                 await self.release_overwritten()
                 if is_due and (
                     await self.index.remove_expired()
                     or await self.index.remove_orphans()
                     or await self.clean_siblings()
                 ):
-                    deferred.cleanup_at = 0  # the next write continues
+                    # More may be left to clean up, so the next write continues.
+                    deferred.cleanup_at = 0
 
     async def release_overwritten(self) -> None:
         deferred = self.deferred
@@ -407,5 +413,6 @@ class Entries:
                 if await sibling.remove_expired():
                     return True
                 await sibling.remove_if_empty()
-            deferred.next_sibling = name + b"0"  # follows "/"
+            # "0" is the character after "/", so the search continues after this cache's keys.
+            deferred.next_sibling = name + b"0"
         return False

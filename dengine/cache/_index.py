@@ -118,7 +118,8 @@ class Index:
 
     async def add_missing_uses(self) -> None:
         """Search one more page for entries that 0.3 stored, and mark them as never used."""
-        if (start := await resolve(self.latest.get(self.scanned))) == b"":  # complete
+        # An empty value means that the search is complete.
+        if (start := await resolve(self.latest.get(self.scanned))) == b"":
             return
         page = await resolve(self.latest.scan(self.records, start or b"", limit=SAMPLE))
         headers = [name[-HEADER_BYTES:] for name, _ in page.items]
@@ -142,7 +143,8 @@ class Index:
                     victims, {"key": self.used, "value": {">": b"%d" % (ZERO + limit)}}
                 )
             elif victims := await self.scan(self.records, limit=BATCH):
-                # They may be new, if another process has just created the sum or made room.
+                # Check the size again. These entries may be new, if another process has just
+                # created the sum or made room.
                 if (size := await self.size()) is None or size > limit:
                     await self.evict(victims)
             else:

@@ -96,8 +96,9 @@ class Keys:
         _names.add(self.name)
         # The prefix of its keys and the variables behind it, which a thread must replace together.
         self.known: tuple[str, list[Variable], Origin] = "", [], Origin()
-        self.sees_order = True  # of its keywords
-        self.has_run = False  # since its captured values were last found unchanged
+        self.sees_order = True  # whether the function can tell the order of its keywords
+        # Whether the function has run since its captured values were last found unchanged.
+        self.has_run = False
 
     def __getstate__(self) -> dict[str, object]:
         return vars(self) | {"known": ("", [], Origin()), "bodies": {}}
@@ -136,7 +137,8 @@ class Keys:
         """Return whether the function, which is about to run, still has the values of its keys."""
         prefix, _, origin = self.known
         if prefix == origin.prefix and not self.has_run and self._has_changed(origin):
-            self.known = prefix, [(object, None)], origin  # never equal, so `key` examines it again
+            # This variable never compares equal, so `key` will examine the function again.
+            self.known = prefix, [(object, None)], origin
             self.bodies.clear()
             return False
         self.has_run = True
@@ -188,7 +190,8 @@ class Keys:
         """Hash the function, on its first call and after what it has captured has changed."""
         code = getattr(self.function, "__code__", None)
         self.sees_order = code is None or bool(code.co_flags & CO_VARKEYWORDS)
-        state = self._function_state()  # first, so that a change in between is noticed
+        # Take the state before describing the function, so that a change in between is noticed.
+        state = self._function_state()
         defaults = None
         if self.is_unique:
             defaults = describe_defaults(unwrap(self.function), self.store, self.in_notebook)
@@ -200,7 +203,8 @@ class Keys:
         if known is outdated or have_changed(known_variables):
             self.known = prefix, variables, Origin(prefix, state, os.urandom(16).hex())
             return prefix
-        return known_prefix  # of a thread that saw the function before its first run
+        # Another thread got there first, and saw the function before its first run.
+        return known_prefix
 
     def _body(self, kind: type) -> str:
         """Hash the body of an argument's class, again only if a variable that it reads changes."""
@@ -294,14 +298,17 @@ class Describer:
     ) -> None:
         self.stand_in = stand_in  # describes an object that has no value
         self.store = store  # the one that has the cache
-        self.in_notebook = in_notebook  # where a class keeps its name when its cell is edited
+        # In a notebook, a class keeps its name when its cell is edited, so its body matters.
+        self.in_notebook = in_notebook
         self.known_body = known_body  # saves describing such a class again
-        self.is_captured = False  # the value that is being described
-        self.seen: dict[tuple[int, bool], tuple[str, object]] = {}  # holding it keeps its ID unique
+        self.is_captured = False  # whether the value being described is a captured one
+        # The objects described so far. Each is held here, so that its id() cannot be reused.
+        self.seen: dict[tuple[int, bool], tuple[str, object]] = {}
         self.repeated: set[str] = set()
-        self.variables: list[tuple[str, Variable]] = []  # that the described functions read
-        self.assigned: set[str] = set()  # and those that they write
-        self.skips_assigned = False  # leaves out the values of those
+        # The variables that the described functions read, and the names of those that they write.
+        self.variables: list[tuple[str, Variable]] = []
+        self.assigned: set[str] = set()
+        self.skips_assigned = False  # whether the values of written variables are left out
 
     def describe(self, value: Any) -> str:
         """Raise TypeError for an object without a value, unless it is captured."""
@@ -336,7 +343,8 @@ class Describer:
 
     def _contents(self, value: Any) -> str:
         kind: type = type(value)
-        if kind is numpy_class("memmap") and value.nbytes > LARGE_BYTES:  # as joblib passes arrays
+        # joblib passes large arrays as memory maps, which must get the same key as the array.
+        if kind is numpy_class("memmap") and value.nbytes > LARGE_BYTES:
             return self._contents(value.view(numpy_class("ndarray")))
         if kind in (list, tuple):
             parts = [*map(self.describe, value)]
@@ -344,7 +352,9 @@ class Describer:
             parts = sorted(map(self.describe, value))
         elif kind in (dict, ByName):
             parts = [f"{self.describe(key)}:{self.describe(each)}" for key, each in value.items()]
-            if kind is dict and len(parts) > 1:  # 0.9 stores results for any order under "dict"
+            # The order of a dict counts. Version 0.9 stored results for any order under "dict", so
+            # this form needs another name.
+            if kind is dict and len(parts) > 1:
                 return f"ordered({','.join(parts)})"
             return f"dict({','.join(sorted(parts))})"
         else:
@@ -398,7 +408,8 @@ class Describer:
             value, (dict, list, set)
         ):
             if not (records.is_model(kind) and value.model_extra):
-                fields = ByName(fields)  # as the class gives them their order
+                # The order of the fields does not count, since the class determines it.
+                fields = ByName(fields)
             parts = [self.describe([fields, records.is_model(kind) and value.model_fields_set])]
             slots = [name for base in kind.__mro__ for name in vars(base).get("__slots__", ())]
             for name in sorted({*getattr(value, "__dict__", ()), *slots} - {*fields}):
@@ -427,7 +438,8 @@ class Describer:
         try:
             reducer = copyreg.dispatch_table.get(type(value))
             size = getattr(value, "nbytes", 0) if hasattr(type(value), "nbytes") else 0
-            protocol = 5 if type(size) is int and size > LARGE_BYTES else 4  # 5 copies no buffer
+            # Protocol 5 does not copy a large buffer.
+            protocol = 5 if type(size) is int and size > LARGE_BYTES else 4
             reduced: Any = reducer(value) if reducer else value.__reduce_ex__(protocol)
         except Exception as error:
             pass_interrupt(error)
@@ -443,7 +455,8 @@ class Describer:
             and getattr(value, "__dict__", None)
             and not class_name(type(value)).startswith("numpy.")
         ):
-            rest.append(self.captured(vars(value)))  # which numpy does not pickle
+            # numpy does not pickle the attributes of a subclass, so they are added here.
+            rest.append(self.captured(vars(value)))
         return [
             getattr(build, "__qualname__", ""),
             self.describe([each for each in arguments if each is not type(value)]),
@@ -456,7 +469,8 @@ class Describer:
         cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=True)
         readers: list[tuple[str, Callable[[], object]]]
         readers = [(name, partial(contents, cell)) for name, cell in cells]
-        # All notebooks have one name, and a script's lambda may read the variable of a loop.
+        # The globals that the function reads count in two cases: all notebooks have the same module
+        # name, and a script's lambda may read the variable of a loop.
         if (title := name_of(function)).startswith(NOTEBOOK) or (
             title.endswith("<lambda>") and not self.is_captured
         ):

@@ -114,7 +114,9 @@ class CacheBase(BaseCache):
                     value = results.if_own(name, entry, value)
                 if value is results:
                     miss = Miss(results, name)
-                    try:  # here, so that a recursion adds no other frame
+                    # The function is called here and not inside `miss`, so that a recursive
+                    # function needs no extra stack frame for each level.
+                    try:
                         miss.begin()
                         if not miss.has_value:
                             run_blocking(miss.save(not_async(function(*args, **named))))
@@ -174,7 +176,7 @@ class Results:
         ttl: Duration | None,
         key: Callable[..., str] | None,
     ) -> None:
-        deadline_after(ttl)  # rejects an invalid one
+        deadline_after(ttl)  # raises if the TTL is invalid
         if iscoroutinefunction(function) and not is_async(cache._store):
             raise ArgumentError("the function is async; memoize it with an AsyncCache")
         self.cache = cache
@@ -190,11 +192,15 @@ class Results:
         self.owner = 0 if key is None else owner_of(function)
         self.kind: object = None  # the result type, if another process has resolved it
         self.codec: Codec | None = None
-        self.resume_at = 0.0  # after an outage, or never if the result type cannot be used
-        self.has_warned = False  # of a result that cannot be encoded
+        # Caching is paused until this time after an outage, and for ever if the result type cannot
+        # be used.
+        self.resume_at = 0.0
+        self.has_warned = False  # about a result that cannot be encoded
 
     def __getstate__(self) -> dict[str, object]:
-        with ignoring(Exception):  # joblib sends only the globals that the function's body uses
+        # Resolve the result type before pickling. joblib sends only the globals that the function's
+        # body uses, so the other process may be unable to resolve the annotation.
+        with ignoring(Exception):
             self.kind = result_type(self.__wrapped__)
         return vars(self) | {"codec": None, "resume_at": 0.0}
 
@@ -236,7 +242,8 @@ class Results:
         own = mark(self.owner, key)
         if found == own:
             return value
-        is_marked = found[:TAG_BYTES] == own[:TAG_BYTES]  # otherwise it is from `set` or from 0.3
+        # An entry without a mark is from `set` or from version 0.3, and any function may use it.
+        is_marked = found[:TAG_BYTES] == own[:TAG_BYTES]
         return self if is_marked else value
 
     async def set(self, key: str, payload: bytes, lock_name: str, token: int) -> None:
@@ -271,7 +278,8 @@ class Results:
         name = name_of(self.__wrapped__)
         where = masked(self.cache._entries.key(key))
         log.warning("the result of %s is not cached in %.200r: %s", name, where, error)
-        if not isinstance(error, (NoSpaceError, OverloadedError, TooLargeError)):  # these are quick
+        # These refusals come quickly. Other errors may take a timeout, so caching pauses.
+        if not isinstance(error, (NoSpaceError, OverloadedError, TooLargeError)):
             self.resume_at = max(self.resume_at, monotonic() + PAUSE_S)
 
 
@@ -289,7 +297,7 @@ class Miss:
         self.value: Any = results
         # A function may call another that has the same `key=`, which must not wait for its lock.
         self.takes_lock = not (results.owner and is_held(self.store, self.lock_name))
-        self.is_awaited = False  # it holds the lock, and has yet to store a result
+        self.is_awaited = False  # whether the call holds the lock and has yet to store a result
         self.is_current = results.keys is None or results.keys.begin()
 
     @property
@@ -324,7 +332,8 @@ class Miss:
             if self.takes_lock and not self.results.is_paused():
                 await exclusively(self.store, self.lock_name, run, LOCK_TTL_S)
         except STORE_ERRORS as error:
-            if self.is_awaited:  # the function has raised it
+            # The error comes from the function itself and not from the cache, so it propagates.
+            if self.is_awaited:
                 raise
             self.results.note(self.key, error)
         if not self.has_value:
@@ -342,7 +351,8 @@ class Miss:
     async def save(self, result: object) -> None:
         codec = self.results.codec or self.results.make_codec()
         try:
-            payload, self.value = round_trip(codec, result)  # a miss returns the types of a hit
+            # Return the decoded value, so that a miss gives the same types as a hit.
+            payload, self.value = round_trip(codec, result)
         except Exception as error:  # a serializer or validator can raise anything
             pass_interrupt(error)
             self.value = result
@@ -402,7 +412,7 @@ def result_type(function: Callable[..., object]) -> object:
 def check_annotation(kind: object) -> None:
     """Raise TypeError if an annotation does not say which classes a result must be read as."""
     records = dengine._values.records
-    # Even a bare `NDArray` does, since each array is stored with its dtype.
+    # Even a bare `NDArray` is precise enough, since each array is stored with its dtype.
     if dengine._values.numpy_types.is_array(kind):
         return
     for each in records.types_in(kind):
