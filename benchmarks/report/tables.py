@@ -139,8 +139,8 @@ def headlines(run: Run) -> str:
     script, *_ = run.rows(STARTING.figures["script with connect"])
     _, ours, theirs, _ = cells(script)
     return (
-        f"{as_markdown(table)}\nAbove 1x, dengine is faster. Starting is slow: the script above "
-        f"takes {ours} ({theirs}).\nMeasured on {run.machine}.\n"
+        f"{as_markdown(table)}\nAbove 1x, dengine is faster. Starting is slow: a short script "
+        f"with `connect` takes {ours} ({theirs}).\nMeasured on {run.machine}.\n"
     )
 
 
