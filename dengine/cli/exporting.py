@@ -46,7 +46,8 @@ HAS_MACHINES = Request(
 @click.option(
     "--keys-only",
     is_flag=True,
-    help="Export the keys and values of a store that also has state machines.",
+    help="Leave out the store's state machines. Unlike with etcdctl's --keys-only, the values "
+    "are exported too.",
 )
 @client_options(
     "Time to wait for the first key, and for each further part of the response.", Access.SCAN
