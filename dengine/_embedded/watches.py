@@ -13,7 +13,7 @@ from dengine._model.interrupts import watch_timeout
 from dengine._model.types import PAGE_ITEMS, Bytes, Event
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
 
 
 class EngineWatch(TaskWatcher, AsyncWatch):
@@ -25,7 +25,7 @@ class EngineWatch(TaskWatcher, AsyncWatch):
 
     def __init__(
         self,
-        engine: EngineBase,
+        engine: LocalEngine,
         key: Bytes | None,
         prefix: Bytes | None,
         start: Bytes | None,

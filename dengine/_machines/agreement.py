@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.engine import LocalEngine
 from dengine._core.calls.machines import build_command, propose_once
 from dengine._core.node.status import report
 from dengine._machines.method import ENCODER
@@ -161,7 +161,7 @@ class Agreement:
 
 async def withdraw(driver: Driver, has_announced: Callable[[], bool]) -> None:
     """Announce that this node has no commands. Call this in the node's loop."""
-    engine = EngineBase()
+    engine = LocalEngine()
     engine._attach(driver, asyncio.get_running_loop(), STUCK_S, "linearizable")
     args = ENCODER.encode((report(driver)["node_id"], {}))
     while has_announced() and engine.is_open:

@@ -53,7 +53,7 @@ from dengine.errors import (
 )
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Consistency, EngineBase
+    from dengine._core.calls.engine import Consistency, LocalEngine
     from dengine._core.node.driver import Driver
 
 SLICE_S = 0.005  # run commands this long before yielding to the event loop
@@ -74,9 +74,9 @@ PendingCall = tuple[asyncio.Future[Any], Callable[[], object]]  # of a caller in
 class WeakEngine:
     """A weak reference to the engine, so that a dropped engine stops its node."""
 
-    reference: weakref.ref[EngineBase] | None = None  # until the engine is started
+    reference: weakref.ref[LocalEngine] | None = None  # until the engine is started
 
-    def get(self) -> EngineBase:
+    def get(self) -> LocalEngine:
         if self.reference is None:
             raise ClosedError("the engine is not started; use `async with`")
         if (engine := self.reference()) is None:
@@ -151,7 +151,7 @@ class AsyncRunner:
     def is_single(self) -> bool:
         return members(self.driver) == [self.node]
 
-    async def replay(self, engine: EngineBase) -> None:
+    async def replay(self, engine: LocalEngine) -> None:
         """Run the commands that the node has applied. Raise if the program cannot replay them.
 
         Call this in the machines' loop.
@@ -180,10 +180,10 @@ class AsyncRunner:
                     await propose_once(engine, runner.announcement())
                     self.step()
 
-    async def replay_in_worker(self, engine: EngineBase) -> None:
+    async def replay_in_worker(self, engine: LocalEngine) -> None:
         await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self.replay(engine), self.loop))
 
-    def start(self, engine: EngineBase) -> None:
+    def start(self, engine: LocalEngine) -> None:
         """Announce this program's commands, once the node serves."""
         self.is_reading_log = False
         self.engine.reference = weakref.ref(engine)

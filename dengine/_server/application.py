@@ -22,7 +22,7 @@ from dengine._server.route_table import client_routes
 from dengine.config import Config, split_address
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine._machines.async_runner import AsyncRunner
     from dengine._server.http.tracing import Spans
 
@@ -31,7 +31,7 @@ logger = logging.getLogger("dengine.server")
 
 def application_server(
     config: Config,
-    engine: "EngineBase",
+    engine: "LocalEngine",
     runner: "AsyncRunner | None",
     admission: Admission,
     limit: int,
@@ -93,7 +93,7 @@ def http_server(
     )
 
 
-def create_admission(engine: "EngineBase", node: Node, config: Config) -> Admission:
+def create_admission(engine: "LocalEngine", node: Node, config: Config) -> Admission:
     """Return the access control. A node that requires no token only renews an admin.token that it
     already has, so that the commands which use that file keep working."""
     required = config.access.required

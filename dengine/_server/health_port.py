@@ -10,7 +10,7 @@ import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.engine import LocalEngine
 from dengine._node.ports import drop_sockets
 from dengine._node.transport import listen
 from dengine._server.application import create_admission, host_names
@@ -37,7 +37,7 @@ class HealthPort:
         node: Node,
         config: Config,
         http: HttpServer | None = None,
-        engine: EngineBase | None = None,
+        engine: LocalEngine | None = None,
         admission: Admission | None = None,
         *,
         host: str = "",
@@ -92,12 +92,12 @@ class HealthPort:
         drop_sockets([*listening, *self.health.server.sockets()])
 
 
-def create_engine(node: Node, config: Config, *, can_fail_over: bool = False) -> EngineBase:
+def create_engine(node: Node, config: Config, *, can_fail_over: bool = False) -> LocalEngine:
     """Return the interface through which handlers call the node, as an Engine's tasks do.
 
     If its callers `can_fail_over` to another node, an unavailable node refuses their calls at once.
     """
-    engine = EngineBase()
+    engine = LocalEngine()
     engine._attach(
         node.driver,
         asyncio.get_running_loop(),

@@ -14,10 +14,10 @@ from dengine._server import node_api
 from dengine.errors import Error, LeaseLostError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
 
 
-async def restricted(engine: EngineBase, caller: Caller, command: bytes) -> bytes:
+async def restricted(engine: LocalEngine, caller: Caller, command: bytes) -> bytes:
     """Return the command to submit for a caller, or raise AccessError; see `Caller.restrict`."""
     if caller.denied_lease(command):
         await node_api.pin(engine, "linearizable")
@@ -27,7 +27,7 @@ async def restricted(engine: EngineBase, caller: Caller, command: bytes) -> byte
 
 
 async def revoke_lease(
-    engine: EngineBase, caller: Caller, id: int, idempotency: bytes | None = None
+    engine: LocalEngine, caller: Caller, id: int, idempotency: bytes | None = None
 ) -> bool:
     """Revoke a lease, and return whether it existed."""
     command = await restricted(engine, caller, leases.revocation(id, idempotency))
@@ -42,7 +42,7 @@ async def revoke_lease(
 
 
 async def renew_leases(
-    engine: EngineBase, caller: Caller, ids: list[int]
+    engine: LocalEngine, caller: Caller, ids: list[int]
 ) -> tuple[list[int], list[int]]:
     """Renew leases. Return those that do not exist, and those that the caller may not renew.
 

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from asyncio import Future
 
     from dengine._core.base.interfaces import Work
-    from dengine._core.calls.engine import Consistency, EngineBase
+    from dengine._core.calls.engine import Consistency, LocalEngine
     from dengine._core.node.driver import Driver
     from dengine._core.store.kv import Pin
     from dengine._model.types import Write
@@ -27,13 +27,13 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-def driver_of(engine: EngineBase) -> Driver:
+def driver_of(engine: LocalEngine) -> Driver:
     return engine._driver
 
 
 # ------------------------------------------------------------------------------- reads and writes
 def pin(
-    engine: EngineBase, consistency: Consistency | None, timeout: float | None = None
+    engine: LocalEngine, consistency: Consistency | None, timeout: float | None = None
 ) -> Future[Pin]:
     """Wait as a read would, for an immutable view of the store. None is the node's default.
 
@@ -42,53 +42,53 @@ def pin(
     return engine._pin(consistency=consistency, timeout=timeout)
 
 
-def pin_now(engine: EngineBase) -> Pin:
+def pin_now(engine: LocalEngine) -> Pin:
     """Return a view of what this node has applied, without waiting."""
     return engine._driver.core.kv.pin()
 
 
-def commit(engine: EngineBase, write: Write[T]) -> Future[T]:
+def commit(engine: LocalEngine, write: Write[T]) -> Future[T]:
     return engine._commit(write)
 
 
-def estimate_results(engine: EngineBase, command: bytes) -> int:
+def estimate_results(engine: LocalEngine, command: bytes) -> int:
     """Return about how many bytes the results of a transaction would have now."""
     return txn.estimate_results(engine._driver.core.kv, command)
 
 
-def evaluate(engine: EngineBase, command: bytes) -> TxnResult:
+def evaluate(engine: LocalEngine, command: bytes) -> TxnResult:
     """Run a read-only transaction on what this node has applied."""
     return txn_result(*txn.evaluate(engine._driver.core.kv, command))
 
 
 # -------------------------------------------------------------------------------- the node's state
-def revision(engine: EngineBase) -> int:
+def revision(engine: LocalEngine) -> int:
     """Return the latest revision that this node has applied."""
     return engine._driver.core.kv.revision
 
 
-def time_ms(engine: EngineBase) -> int | None:
+def time_ms(engine: LocalEngine) -> int | None:
     """Return the replicated time, or None if this node cannot be sure of it."""
     return engine._driver.requests.deadlines.current_ms()
 
 
-def leadership(engine: EngineBase) -> tuple[int, int]:
+def leadership(engine: LocalEngine) -> tuple[int, int]:
     """Return the term, and the ID of its leader or 0."""
     raft = engine._driver.core.raft
     return raft.term, raft.leader
 
 
-def is_unavailable(engine: EngineBase) -> bool:
+def is_unavailable(engine: LocalEngine) -> bool:
     """Return whether the node cannot serve writes and consistent reads."""
     return bool(engine._driver.core.unavailable)
 
 
-def is_empty(engine: EngineBase) -> bool:
+def is_empty(engine: LocalEngine) -> bool:
     """Return whether the node started without data, and has not caught up yet."""
     return engine._driver.core.is_empty
 
 
-def has_native_watches(engine: EngineBase, count: int) -> bool:
+def has_native_watches(engine: LocalEngine, count: int) -> bool:
     """Return whether at least this many watches are open, without those of the etcd port."""
     watchers = engine._driver.core.watchers
     return watchers.count >= count and watchers.count_native() >= count  # the first is quicker

@@ -12,7 +12,7 @@ from dengine._system.clock import monotonic
 from dengine.errors import Error, NoSpaceError, UnavailableError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine._node.node import Node
     from dengine._node.past.files import Contents
 
@@ -22,7 +22,7 @@ POLL_S = 0.02
 NO_CHANGE = [{"key": b"\0", "version": {"<": 0}}], [{"delete": {"key": b"\0"}}]
 
 
-async def catch_up(engine: EngineBase) -> bool:
+async def catch_up(engine: LocalEngine) -> bool:
     """Wait until this node has applied all acknowledged writes. Return False if it cannot."""
     try:
         await node_api.pin(engine, "linearizable")
@@ -31,11 +31,11 @@ async def catch_up(engine: EngineBase) -> bool:
     return True
 
 
-async def describe(node: Node, engine: EngineBase) -> Contents:
+async def describe(node: Node, engine: LocalEngine) -> Contents:
     return await node.past.describe(await catch_up(engine))
 
 
-async def compact(node: Node, engine: EngineBase) -> None:
+async def compact(node: Node, engine: LocalEngine) -> None:
     """Write a snapshot, and delete every older snapshot and entry. Raise Error on failure."""
     if status.report(node.driver)["disk_full"]:
         raise NoSpaceError("the disk is full, so this node has dropped what it can of its past")

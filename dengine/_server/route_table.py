@@ -43,7 +43,7 @@ from dengine._server.http.openapi import (
 from dengine._server.http.puts import PutGroup, PutResults, Puts
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine._core.http.access import Guard
     from dengine._machines.async_runner import AsyncRunner
     from dengine._server.http.routes import Table
@@ -58,7 +58,7 @@ READ_ALL, BACKUP, ADMIN = Rule(Permission.READ), Rule(Permission.BACKUP), Rule(P
 class Node(NamedTuple):
     """What the handlers of the client port are built from."""
 
-    engine: EngineBase
+    engine: LocalEngine
     config: Config
     max_watches: int
     machines: Machines | None
@@ -410,7 +410,7 @@ TEMPLATES = {path.partition("{")[0]: path for _, path in map(str.split, CLIENT_R
 
 
 def client_routes(
-    engine: EngineBase,
+    engine: LocalEngine,
     config: Config,
     max_watches: int,
     runner: AsyncRunner | None,

@@ -47,7 +47,7 @@ from dengine.config import Config
 from dengine.errors import ConfigError, Error, LockedError, RemovedError, StorageError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine._machines.async_runner import AsyncRunner
     from dengine._server.etcd.port import EtcdPort
     from dengine._server.http.tracing import Spans
@@ -310,7 +310,7 @@ class Service:
             # A large snapshot would not fit into the time that closing gets.
             await wait_first(self.loop.create_task(self.node.take_last_snapshot()), self.stop_now)
 
-    def shared_server(self, engine: "EngineBase", http: HttpServer) -> SharedServer | None:
+    def shared_server(self, engine: "LocalEngine", http: HttpServer) -> SharedServer | None:
         """Return the server for the directory's socket, or warn that there can be none."""
         directory = self.node.directory
         why = directory.socket_error

@@ -31,7 +31,7 @@ from dengine._api.docstrings import copy_docstrings
 from dengine._api.interfaces import AsyncRangeIterator, AsyncWatch, MachineProxy
 from dengine._api.locks import RECHECK_S
 from dengine._core.calls import leases
-from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.engine import LocalEngine
 from dengine._core.node import status
 from dengine._embedded.iterators import EngineRangeIterator
 from dengine._embedded.ranges import Range
@@ -131,7 +131,7 @@ def _similar_configuration(path: Path) -> str:
 
 
 @public
-class Engine(EngineBase, BaseEngine):
+class Engine(LocalEngine, BaseEngine):
     """A cluster node embedded in an asyncio application. Create one with `Engine.open`.
 
     Its methods may be called from any event loop. Reads accept a `consistency` of "linearizable",

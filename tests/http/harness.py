@@ -13,7 +13,7 @@ from typing import Any
 import uvloop
 
 from dengine import config
-from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.engine import LocalEngine
 from dengine._core.http.server import HttpServer
 from dengine._server.http.admission import Admission
 from dengine._server.http.handler import Handler
@@ -80,7 +80,7 @@ class Client:
             await asyncio.sleep(0)
 
 
-def open_admission(engine: EngineBase) -> Admission:
+def open_admission(engine: LocalEngine) -> Admission:
     """Return the access control of a node that requires no token."""
     return Admission(engine, b"", required=False, eventual=False)
 
@@ -89,7 +89,7 @@ class Server:
     def __init__(self, **limits: Any) -> None:
         self.driver = FakeDriver()
         self.driver.put(b"a", b"one")
-        self.gate = EngineBase()
+        self.gate = LocalEngine()
         self.gate._attach(self.driver, asyncio.get_running_loop(), TIMEOUT_S, "eventual")
         self.admission = open_admission(self.gate)
         # Tests can add their own handlers.

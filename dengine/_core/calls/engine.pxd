@@ -68,7 +68,7 @@ cdef class NumberCall(AsyncCall):
     pass
 
 
-cdef class EngineBase(WriteCalls):
+cdef class LocalEngine(WriteCalls):
     # Base class of Engine: one future per call, one wake-up per event loop and step.
     cdef object __weakref__
     cdef Driver driver          # None before `_attach`

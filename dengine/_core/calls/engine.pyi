@@ -13,7 +13,7 @@ Consistency = Literal["linearizable", "lease", "eventual"]
 write_expires_ms: ContextVar[int]
 """The deadline of this task's writes with an Idempotency-Key, in replicated time; 0 for none."""
 
-class EngineBase:
+class LocalEngine:
     """Base class of `Engine` with its key-value calls, usable from any event loop and thread.
 
     The calls are plain methods that return a future of the running loop. Cancelling the future

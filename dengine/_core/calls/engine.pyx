@@ -233,7 +233,7 @@ cdef class Mailboxes:
         return old[loop]
 
 
-cdef class EngineBase(WriteCalls):
+cdef class LocalEngine(WriteCalls):
     """Base class of Engine with its key-value calls, usable from any event loop and thread."""
 
     def _attach(self, Driver driver not None, node_loop, double timeout, str policy,

@@ -1,6 +1,6 @@
 import asyncio
 
-from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.engine import LocalEngine
 from dengine._core.store.scan import Scan
 
 # key, value, mod_revision, create_revision, version, lease
@@ -8,7 +8,7 @@ Row = tuple[bytes, bytes, int, int, int, int]
 ALREADY_COMPACTED: int
 
 def compact(
-    engine: EngineBase, revision: int, *, timeout: float | None = None
+    engine: LocalEngine, revision: int, *, timeout: float | None = None
 ) -> asyncio.Future[int]:
     """Make revisions before `revision` unreadable on all nodes.
 
@@ -16,17 +16,17 @@ def compact(
     another number if `revision` is in the future.
     """
 
-def position(engine: EngineBase) -> tuple[int, int, int, int]:
+def position(engine: LocalEngine) -> tuple[int, int, int, int]:
     """Return (revision, term, last compacted revision + 1 or 0, oldest readable revision)."""
 
-def fraction_after(engine: EngineBase, revision: int) -> float:
+def fraction_after(engine: LocalEngine, revision: int) -> float:
     """Return roughly what fraction of the history's capacity the changes after `revision` take."""
 
-def trim(engine: EngineBase, revision: int, keep_bytes: int) -> None:
+def trim(engine: LocalEngine, revision: int, keep_bytes: int) -> None:
     """Drop changes up to `revision` from this node's history, but keep `keep_bytes` of it."""
 
 def deletions(
-    engine: EngineBase, since: int, key_bytes: int
+    engine: LocalEngine, since: int, key_bytes: int
 ) -> tuple[list[tuple[bytes, bytes, int, int]], int]:
     """Return the next deletions after `since`, and the revision up to which they are complete.
 
@@ -42,7 +42,7 @@ class Rewind:
 
     def __init__(
         self,
-        engine: EngineBase,
+        engine: LocalEngine,
         revision: int,
         newest: int,
         low: bytes,

@@ -9,7 +9,7 @@ from libc.stdlib cimport free, malloc, qsort
 from dengine._core.base.fields cimport compare_bytes
 from dengine._core.base.interfaces cimport Item
 from dengine._core.base.native cimport PyGC_Disable, PyGC_Enable, prefetch
-from dengine._core.calls.engine cimport EngineBase, NumberCall
+from dengine._core.calls.engine cimport LocalEngine, NumberCall
 from dengine._core.store.command cimport COMPACT, encode_compact
 from dengine._core.store.history cimport (MAX_CHUNKS, Edit, History, Position, compare_key,
                                           row_before)
@@ -28,7 +28,7 @@ cdef enum:
 ALREADY_COMPACTED = <int>CompactRefusal.ALREADY_COMPACTED
 
 
-def compact(EngineBase engine not None, uint64_t revision, *, timeout=None):
+def compact(LocalEngine engine not None, uint64_t revision, *, timeout=None):
     """Make revisions before `revision` unreadable. The future resolves to 0 or a CompactRefusal."""
     cdef NumberCall call = NumberCall.__new__(NumberCall)
     call.op = COMPACT
@@ -36,14 +36,14 @@ def compact(EngineBase engine not None, uint64_t revision, *, timeout=None):
     return engine.begin(call, timeout)
 
 
-def position(EngineBase engine not None) -> tuple[int, int, int, int]:
+def position(LocalEngine engine not None) -> tuple[int, int, int, int]:
     """Return (revision, term, last compacted revision + 1 or 0, oldest readable revision)."""
     engine.check()
     return (engine.core.kv.revision, engine.core.raft.saved_term, engine.core.state.compacted,
             engine.core.state.history.base)
 
 
-def fraction_after(EngineBase engine not None, uint64_t revision) -> float:
+def fraction_after(LocalEngine engine not None, uint64_t revision) -> float:
     """Return roughly what fraction of the history's capacity the changes after `revision` take."""
     cdef History history
     cdef uint64_t number
@@ -58,13 +58,13 @@ def fraction_after(EngineBase engine not None, uint64_t revision) -> float:
     return size / <double>max(min(history.limit, history.ceiling or history.limit), <size_t>1)
 
 
-def trim(EngineBase engine not None, uint64_t revision, size_t keep_bytes):
+def trim(LocalEngine engine not None, uint64_t revision, size_t keep_bytes):
     """Drop changes up to `revision` from this node's history, but keep `keep_bytes` of it."""
     engine.check()
     (<object>engine.core.state.history).trim(revision, keep_bytes)
 
 
-def deletions(EngineBase engine not None, uint64_t since, size_t key_bytes):
+def deletions(LocalEngine engine not None, uint64_t since, size_t key_bytes):
     """Return the next deletions after `since`, and the revision up to which they are complete."""
     cdef History history
     cdef Position at
@@ -99,7 +99,7 @@ cdef class Rewind:
     exactly one later Edit: the one whose previous item is not newer than that revision.
     """
 
-    cdef EngineBase engine
+    cdef LocalEngine engine
     cdef uint64_t revision
     cdef uint64_t newest        # revision of the pinned store
     cdef bytes low
@@ -111,7 +111,7 @@ cdef class Rewind:
     cdef readonly bint ended
     cdef readonly int64_t added
 
-    def __cinit__(self, EngineBase engine not None, uint64_t revision, uint64_t newest,
+    def __cinit__(self, LocalEngine engine not None, uint64_t revision, uint64_t newest,
                   bytes low not None, bytes high, limit):
         self.engine = engine
         self.revision = revision

@@ -1,13 +1,13 @@
 import asyncio
 from collections.abc import Iterable
 
-from dengine._core.calls.engine import Consistency, EngineBase
+from dengine._core.calls.engine import Consistency, LocalEngine
 from dengine._core.calls.store import LocalStore
 from dengine._core.store.kv import Pin
 from dengine._model.types import Bytes, RawItem
 
 def grant(
-    engine: EngineBase,
+    engine: LocalEngine,
     ttl_ms: int,
     *,
     lease: int = 0,
@@ -17,18 +17,18 @@ def grant(
     """Grant a lease and resolve to its ID. `idempotency` is the request's Idempotency-Key."""
 
 def revoke(
-    engine: EngineBase, lease: int, *, timeout: float | None = None
+    engine: LocalEngine, lease: int, *, timeout: float | None = None
 ) -> asyncio.Future[bool]: ...
 def revocation(lease: int, idempotency: bytes | None) -> bytes: ...
-def submit_revocation(engine: EngineBase, command: bytes) -> asyncio.Future[bool]: ...
-def ended(engine: EngineBase, ids: Iterable[int]) -> list[int]: ...
+def submit_revocation(engine: LocalEngine, command: bytes) -> asyncio.Future[bool]: ...
+def ended(engine: LocalEngine, ids: Iterable[int]) -> list[int]: ...
 def renew(
-    engine: EngineBase, ids: Iterable[int], *, timeout: float | None = None
+    engine: LocalEngine, ids: Iterable[int], *, timeout: float | None = None
 ) -> asyncio.Future[list[int]]:
     """Renew leases, and resolve to the IDs of those that no longer exist."""
 
 def lease(
-    engine: EngineBase,
+    engine: LocalEngine,
     id: int,
     *,
     consistency: Consistency | None = None,
@@ -37,12 +37,12 @@ def lease(
     """Resolve to (id, TTL in ms, remaining ms, keys), or to None if there is no such lease."""
 
 def keys(
-    engine: EngineBase, id: int, *, timeout: float | None = None
+    engine: LocalEngine, id: int, *, timeout: float | None = None
 ) -> asyncio.Future[list[bytes]]:
     """Resolve to the keys attached to a lease; empty if there is no such lease."""
 
 def leases(
-    engine: EngineBase,
+    engine: LocalEngine,
     above: int,
     limit: int,
     *,
@@ -52,7 +52,7 @@ def leases(
     """Resolve to (id, TTL in ms, remaining ms, key count) of up to `limit` leases after `above`."""
 
 def item(
-    engine: EngineBase,
+    engine: LocalEngine,
     key: Bytes,
     *,
     consistency: Consistency | None = None,

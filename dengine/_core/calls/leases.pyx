@@ -8,7 +8,7 @@ from libc.string cimport memcpy
 
 from dengine._core.base.interfaces cimport CONFLICT, OK, RENEWAL, Item, Outcome
 from dengine._core.calls.arguments cimport check_read
-from dengine._core.calls.engine cimport AsyncCall, EngineBase, Failure, NumberCall
+from dengine._core.calls.engine cimport AsyncCall, LocalEngine, Failure, NumberCall
 from dengine._core.calls.future cimport done_future
 from dengine._core.calls.store cimport Call, LocalStore
 from dengine._core.store.command cimport DELETE, GET, GRANT, encode_grant, encode_revoke, text
@@ -158,7 +158,7 @@ cdef object read_ended(StateRead call, Core core):
     return ended_leases(core.state, call.key)
 
 
-cdef object submit_read(EngineBase engine, StateRead call, object consistency, object timeout):
+cdef object submit_read(LocalEngine engine, StateRead call, object consistency, object timeout):
     """Serve `call` with the same guarantees as a `get` of that consistency."""
     cdef Core core
     call.op = GET
@@ -172,7 +172,7 @@ cdef object submit_read(EngineBase engine, StateRead call, object consistency, o
     return engine.begin(call, timeout)
 
 
-def grant(EngineBase engine not None, uint64_t ttl_ms, *, uint64_t lease=0, bytes idempotency=None,
+def grant(LocalEngine engine not None, uint64_t ttl_ms, *, uint64_t lease=0, bytes idempotency=None,
           timeout=None):
     """Grant a lease and resolve to its ID. `idempotency` is the request's Idempotency-Key."""
     cdef GrantCall call = GrantCall.__new__(GrantCall)
@@ -183,7 +183,7 @@ def grant(EngineBase engine not None, uint64_t ttl_ms, *, uint64_t lease=0, byte
     return engine.begin(call, timeout)
 
 
-def revoke(EngineBase engine not None, uint64_t lease, *, timeout=None):
+def revoke(LocalEngine engine not None, uint64_t lease, *, timeout=None):
     """Revoke a lease and delete its keys. Resolves to whether the lease existed."""
     return engine.write(DELETE, encode_revoke(lease), timeout)
 
@@ -194,17 +194,17 @@ def revocation(uint64_t lease, bytes idempotency) -> bytes:
     return command if idempotency is None else with_idempotency_key(command, idempotency)
 
 
-def submit_revocation(EngineBase engine not None, bytes command not None):
+def submit_revocation(LocalEngine engine not None, bytes command not None):
     return engine.write(DELETE, command, None)
 
 
-def ended(EngineBase engine not None, ids) -> list[int]:
+def ended(LocalEngine engine not None, ids) -> list[int]:
     """Return the IDs whose leases this node does not have."""
     engine.check()
     return ended_leases(engine.core.state, pack_ids(ids))
 
 
-def renew(EngineBase engine not None, ids, *, timeout=None):
+def renew(LocalEngine engine not None, ids, *, timeout=None):
     """Renew leases, and resolve to the IDs of those that no longer exist."""
     cdef StateRead call = StateRead.__new__(StateRead)
     call.reader = read_ended
@@ -217,7 +217,7 @@ def renew(EngineBase engine not None, ids, *, timeout=None):
     return engine.begin(call, timeout)
 
 
-def lease(EngineBase engine not None, uint64_t id, *, consistency=None, timeout=None):
+def lease(LocalEngine engine not None, uint64_t id, *, consistency=None, timeout=None):
     """Resolve to (id, TTL in ms, remaining ms, keys), or to None if there is no such lease."""
     cdef StateRead call = StateRead.__new__(StateRead)
     call.reader = read_lease
@@ -225,7 +225,7 @@ def lease(EngineBase engine not None, uint64_t id, *, consistency=None, timeout=
     return submit_read(engine, call, consistency, timeout)
 
 
-def keys(EngineBase engine not None, uint64_t id, *, timeout=None):
+def keys(LocalEngine engine not None, uint64_t id, *, timeout=None):
     """Resolve to the keys attached to a lease; empty if there is no such lease."""
     cdef StateRead call = StateRead.__new__(StateRead)
     call.reader = read_keys
@@ -233,7 +233,7 @@ def keys(EngineBase engine not None, uint64_t id, *, timeout=None):
     return submit_read(engine, call, "linearizable", timeout)
 
 
-def leases(EngineBase engine not None, uint64_t above, uint64_t limit, *, consistency=None,
+def leases(LocalEngine engine not None, uint64_t above, uint64_t limit, *, consistency=None,
            timeout=None):
     """Resolve to (id, TTL in ms, remaining ms, key count) of up to `limit` leases after `above`."""
     cdef StateRead call = StateRead.__new__(StateRead)
@@ -243,7 +243,7 @@ def leases(EngineBase engine not None, uint64_t above, uint64_t limit, *, consis
     return submit_read(engine, call, consistency, timeout)
 
 
-def item(EngineBase engine not None, key, *, consistency=None, timeout=None):
+def item(LocalEngine engine not None, key, *, consistency=None, timeout=None):
     """Resolve to (value, create_revision, mod_revision, version, lease, remaining ms), or None."""
     cdef StateRead call = StateRead.__new__(StateRead)
     call.reader = read_item

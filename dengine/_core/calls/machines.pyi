@@ -2,13 +2,13 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.engine import LocalEngine
 from dengine._core.calls.store import LocalStore
 from dengine._core.node.driver import Driver
 from dengine._core.store.machine_log import MachineLog
 
 def propose(
-    engine: EngineBase,
+    engine: LocalEngine,
     results: dict[int, asyncio.Future[Any]],
     payload: bytes,
     timeout: float | None = None,
@@ -20,7 +20,7 @@ def propose(
     """
 
 def propose_once(
-    engine: EngineBase,
+    engine: LocalEngine,
     payload: bytes,
     digest: bytes | None = None,
     timeout: float | None = None,
@@ -32,7 +32,7 @@ def propose_once(
     A retry resolves to the number of the first attempt.
     """
 
-def propose_quietly(engine: EngineBase, payload: bytes) -> asyncio.Future[int]:
+def propose_quietly(engine: LocalEngine, payload: bytes) -> asyncio.Future[int]:
     """Propose a command. The future resolves only if that fails, which saves waking its loop."""
 
 def propose_sync(store: LocalStore, payload: bytes) -> int:

@@ -9,7 +9,7 @@ from libc.string cimport memcpy
 from posix.time cimport CLOCK_REALTIME, clock_gettime, timespec
 
 from dengine._core.base.interfaces cimport OK, Outcome, unlikely
-from dengine._core.calls.engine cimport AsyncCall, EngineBase, NumberCall
+from dengine._core.calls.engine cimport AsyncCall, LocalEngine, NumberCall
 from dengine._core.calls.store cimport Call, LocalStore
 from dengine._core.node.driver cimport Driver
 from dengine._core.store.command cimport (MACHINE_COMMAND, encode_in_session, encode_keyed,
@@ -40,7 +40,7 @@ cdef class QuietCall(AsyncCall):
         return 0 if outcome.status == OK else AsyncCall.done(self, outcome)
 
 
-def propose(EngineBase engine not None, dict results not None, bytes payload not None,
+def propose(LocalEngine engine not None, dict results not None, bytes payload not None,
             timeout=None, bytes session=None):
     """Propose a command, and store the returned future in `results` under the command's number."""
     cdef MachineCall call = MachineCall.__new__(MachineCall)
@@ -52,7 +52,7 @@ def propose(EngineBase engine not None, dict results not None, bytes payload not
     return engine.begin(call, timeout)
 
 
-def propose_once(EngineBase engine not None, bytes payload not None, bytes digest=None,
+def propose_once(LocalEngine engine not None, bytes payload not None, bytes digest=None,
                  timeout=None, bint in_session=False):
     """Propose a command, deduplicating retries by `digest`. The future resolves to its number.
 
@@ -68,7 +68,7 @@ def propose_once(EngineBase engine not None, bytes payload not None, bytes diges
     return engine.begin(call, timeout)
 
 
-def propose_quietly(EngineBase engine not None, bytes payload not None):
+def propose_quietly(LocalEngine engine not None, bytes payload not None):
     """Propose a command. The future resolves only if that fails, which saves waking its loop."""
     cdef QuietCall call = QuietCall.__new__(QuietCall)
     call.op = MACHINE_COMMAND

@@ -1,13 +1,13 @@
 import asyncio
 from typing import Any
 
-from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.engine import LocalEngine
 
-def can_propose(engine: EngineBase) -> bool:
+def can_propose(engine: LocalEngine) -> bool:
     """Return whether the node has a leader that takes writes now."""
 
 def submit(
-    engine: EngineBase, puts: list[Any], refusals: list[str], expires_ms: int
+    engine: LocalEngine, puts: list[Any], refusals: list[str], expires_ms: int
 ) -> asyncio.Future[list[int | str]]:
     """Submit the puts whose refusal is "", of which there must be one, as PUT /kv/KEY would.
 

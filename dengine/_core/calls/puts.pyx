@@ -3,7 +3,7 @@ cimport cython
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport OK, Outcome, Waiter
-from dengine._core.calls.engine cimport EngineBase, Mailbox
+from dengine._core.calls.engine cimport LocalEngine, Mailbox
 from dengine._core.calls.future cimport PendingFuture, pending_future
 from dengine._core.store.command cimport PUT, encode_put
 from dengine._core.store.txn_builder cimport with_idempotency_key
@@ -37,11 +37,11 @@ cdef class GroupedPut(Waiter):
         return 0 if group.pending else group.mailbox.add(group.future, group.results)
 
 
-def can_propose(EngineBase engine not None) -> bool:
+def can_propose(LocalEngine engine not None) -> bool:
     return engine.driver.requests.may_propose(engine.core.io.now_us(engine.core.io.ctx))
 
 
-def submit(EngineBase engine not None, list puts not None, list refusals not None,
+def submit(LocalEngine engine not None, list puts not None, list refusals not None,
            uint64_t expires_ms):
     cdef Group group = Group.__new__(Group)
     cdef GroupedPut call

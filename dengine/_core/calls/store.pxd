@@ -38,7 +38,7 @@ cdef class LocalStore(WriteCalls):
     cdef unsigned long active_thread    # that thread's ID
     cdef Call last              # reused if nothing else references it
     cdef list waiting           # Calls that wait without driving
-    cdef readonly dict _deferred        # see _api/mapping.py
+    cdef readonly dict _deferred        # see _api/base.py
 
     cdef Call write(self, uint8_t op, bytes command, object timeout=*)
     cdef int wait(self, Call call, uint64_t timeout_us) except -1

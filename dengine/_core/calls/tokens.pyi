@@ -1,20 +1,20 @@
 from asyncio import Future
 
-from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.engine import LocalEngine
 from dengine._core.node.driver import Driver
 
 def create(
-    engine: EngineBase, name: bytes, record: bytes, *, timeout: float | None = None
+    engine: LocalEngine, name: bytes, record: bytes, *, timeout: float | None = None
 ) -> Future[int]:
     """Create a token. Resolves to 0, or to CONFLICT if a different token has this name."""
 
 def replace(
-    engine: EngineBase, name: bytes, record: bytes, *, timeout: float | None = None
+    engine: LocalEngine, name: bytes, record: bytes, *, timeout: float | None = None
 ) -> Future[int]:
     """Replace a token, or delete it if `record` is empty. Resolves to 0 or MISSING."""
 
 def swap(
-    engine: EngineBase, name: bytes, before: bytes, record: bytes, *, timeout: float | None = None
+    engine: LocalEngine, name: bytes, before: bytes, record: bytes, *, timeout: float | None = None
 ) -> Future[int]:
     """Replace a token if its record is still `before`.
 

@@ -1,7 +1,7 @@
 import asyncio
 from typing import Self
 
-from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.engine import LocalEngine
 from dengine._core.calls.store import LocalStore
 from dengine._core.store.watchers import Watcher
 from dengine._model.types import Bytes, Event
@@ -35,7 +35,7 @@ class TaskWatcher(Watcher):
 
     def __init__(
         self,
-        engine: EngineBase,
+        engine: LocalEngine,
         key: Bytes | None,
         prefix: Bytes | None,
         start: Bytes | None,

@@ -2,7 +2,7 @@
 from cpython.exc cimport PyErr_CheckSignals
 from libc.stdint cimport uint8_t, uint64_t
 
-from dengine._core.calls.engine cimport EngineBase, Mailbox
+from dengine._core.calls.engine cimport LocalEngine, Mailbox
 from dengine._core.calls.future cimport pending_future
 from dengine._core.calls.store cimport LocalStore
 from dengine._core.store.command cimport text
@@ -119,10 +119,10 @@ cdef class ThreadWatcher(Watcher):
 
 
 cdef class TaskWatcher(Watcher):
-    cdef EngineBase engine
+    cdef LocalEngine engine
     cdef list waiters           # (mailbox, future) of each waiting task
 
-    def __init__(self, EngineBase engine not None, key, prefix, start, end, since, uint8_t detail):
+    def __init__(self, LocalEngine engine not None, key, prefix, start, end, since, uint8_t detail):
         engine.check()
         self.engine = engine
         self.waiters = []

@@ -49,7 +49,7 @@ cdef class SharedCalls(WriteCalls):
     cdef uint64_t timeout_us    # default
     cdef Channel last           # the most recently used one
     cdef size_t reads           # direct ones, since the last turn of other tasks
-    cdef readonly dict _deferred        # see _api/mapping.py
+    cdef readonly dict _deferred        # see _api/base.py
 
     def __cinit__(self):
         self._attachment = Pool()

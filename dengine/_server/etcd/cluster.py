@@ -15,7 +15,7 @@ from dengine.config._schema import split_address
 from dengine.errors import Error, OverloadedError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine._core.http.access import Caller
     from dengine._node.node import Node
     from dengine._server.etcd.messages import (
@@ -126,7 +126,7 @@ class Quorum:
     While any are waiting, they share one linearizable read per second. An election that completes
     within the read timeout goes unnoticed."""
 
-    def __init__(self, engine: EngineBase) -> None:
+    def __init__(self, engine: LocalEngine) -> None:
         self.engine = engine
         self.waiting: set[asyncio.Future[Any]] = set()
         self.probing = False

@@ -27,7 +27,7 @@ from dengine._system.unpatched import open
 from dengine.errors import Error
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine._node.node import Node
     from dengine._server.etcd.ranges import Bounds
 
@@ -45,7 +45,7 @@ OLDEST_REVISION: Final = 2
 class Deletions:
     """`spans` cover every deletion after revision `start`, up to revision `end`."""
 
-    def __init__(self, engine: EngineBase) -> None:
+    def __init__(self, engine: LocalEngine) -> None:
         self.engine = engine
         self.start = self.end = 0
         self.spans: list[Span] = []

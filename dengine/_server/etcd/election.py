@@ -38,7 +38,7 @@ from dengine._server.etcd.revisions import to_etcd
 from dengine._server.gate.memory import response_memory
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine._core.calls.history import Row
     from dengine._core.http.access import Caller
     from dengine._server.etcd.kv import Keys
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 class Elections:
     """The operations of the Election service."""
 
-    def __init__(self, engine: EngineBase, keys: Keys, locks: Locks) -> None:
+    def __init__(self, engine: LocalEngine, keys: Keys, locks: Locks) -> None:
         self.engine = engine
         self.keys = keys
         self.locks = locks

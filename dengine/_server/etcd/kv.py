@@ -78,7 +78,7 @@ from dengine._server.lease_permissions import restricted
 from dengine.errors import CompactedError, LeaseLostError, RequestError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Consistency, EngineBase
+    from dengine._core.calls.engine import Consistency, LocalEngine
     from dengine._core.calls.history import Row
     from dengine._core.store.kv import Pin
     from dengine.config._schema import Limits
@@ -99,7 +99,7 @@ NEVER = {"key": b"0", "version": {"<": 0}}
 class Keys:
     """The operations of the KV service."""
 
-    def __init__(self, engine: EngineBase, limits: Limits, max_operations: int) -> None:
+    def __init__(self, engine: LocalEngine, limits: Limits, max_operations: int) -> None:
         self.engine = engine
         self.limits = limits
         self.max_operations = max_operations  # in each list of a transaction
@@ -313,7 +313,7 @@ class Plan:
     """Translates an etcd transaction to a native one and interprets its results."""
 
     def __init__(
-        self, engine: EngineBase, limits: Limits, policy: Consistency | None, *, single: bool
+        self, engine: LocalEngine, limits: Limits, policy: Consistency | None, *, single: bool
     ) -> None:
         self.engine = engine
         self.limits = limits

@@ -21,7 +21,7 @@ from dengine._server.lease_permissions import forbidden_lease, renew_leases, rev
 from dengine.errors import ConflictError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine._core.http.access import Caller
     from dengine._server.etcd.messages import (
         LeaseGrantRequest,
@@ -43,7 +43,7 @@ MAX_KEYS = 10_000  # per lease: LEASE_KEYS in store/leases
 ID_BYTES = 40  # of memory
 
 
-async def granted(engine: EngineBase, id: int) -> int | None:
+async def granted(engine: LocalEngine, id: int) -> int | None:
     """Return a lease's granted TTL in seconds, or None if this node does not have the lease.
     It is at least 1, because clients take 0 to mean expired."""
     for found, ttl_ms, _, _ in await leases.leases(engine, id - 1, 1, consistency="eventual"):
@@ -52,7 +52,7 @@ async def granted(engine: EngineBase, id: int) -> int | None:
     return None
 
 
-async def attach_error(engine: EngineBase, ids: list[int]) -> EtcdError:
+async def attach_error(engine: LocalEngine, ids: list[int]) -> EtcdError:
     """Return why puts with these leases failed. The core reports a full lease as missing."""
     is_full = False
     for id in {each for each in ids if each > 0}:
@@ -68,7 +68,7 @@ async def attach_error(engine: EngineBase, ids: list[int]) -> EtcdError:
 class Leases:
     """The operations of the Lease service."""
 
-    def __init__(self, engine: EngineBase) -> None:
+    def __init__(self, engine: LocalEngine) -> None:
         self.engine = engine
 
     async def grant(self, request: LeaseGrantRequest, _: Caller) -> LeaseGrantResponse:

@@ -28,7 +28,7 @@ from dengine._server.lease_permissions import restricted
 from dengine.errors import CompactedError, LeaseLostError, UnavailableError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine._core.http.access import Caller
     from dengine._server.etcd.cluster import Quorum
     from dengine._server.etcd.messages import (
@@ -47,7 +47,7 @@ BATCH, BATCH_BYTES = 1000, 1 << 20  # keys or changes read without yielding
 class Locks:
     """The operations of the Lock service."""
 
-    def __init__(self, engine: EngineBase, quorum: Quorum, limits: Limits) -> None:
+    def __init__(self, engine: LocalEngine, quorum: Quorum, limits: Limits) -> None:
         self.engine = engine
         self.quorum = quorum
         self.limits = limits
@@ -155,7 +155,7 @@ class Queue:
     """The keys of one lock, oldest first. They are read once and then tracked by a single watch, so
     the cost of passing the lock on does not depend on the number of waiters."""
 
-    def __init__(self, engine: EngineBase, prefix: bytes) -> None:
+    def __init__(self, engine: LocalEngine, prefix: bytes) -> None:
         self.engine = engine
         self.prefix = prefix
         self.keys: OrderedDict[bytes, int] = OrderedDict()  # key -> create revision

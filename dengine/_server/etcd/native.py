@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from dengine._core.calls import history
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine._core.calls.history import Row
 
     # A Row whose value may have been left out.
@@ -24,12 +24,12 @@ ROW_LEASE: Final = 5
 WITH_ROWS: Final = 2  # the `detail` of a TaskWatcher whose changes are RowChanges
 
 
-def current_revision(engine: EngineBase) -> int:
+def current_revision(engine: LocalEngine) -> int:
     revision, _, _, _ = history.position(engine)
     return revision
 
 
-def history_base(engine: EngineBase) -> int:
+def history_base(engine: LocalEngine) -> int:
     """Return the oldest revision that this node can still read."""
     _, _, _, base = history.position(engine)
     return base

@@ -39,7 +39,7 @@ from dengine._server.etcd.slots import Slots
 from dengine._server.route_table import ETCD, RULES
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine._node.node import Node
     from dengine._server.etcd.messages import (
         AuthenticateRequest,
@@ -96,7 +96,7 @@ class Operations:
     """The API of one node."""
 
     def __init__(
-        self, engine: EngineBase, node: Node, config: Config, admission: Admission
+        self, engine: LocalEngine, node: Node, config: Config, admission: Admission
     ) -> None:
         self.engine = engine
         self.admission = admission

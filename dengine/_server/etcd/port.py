@@ -30,7 +30,7 @@ from dengine._system.rate_limiter import LogRateLimiter
 from dengine.config._schema import HISTORY_BYTES
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine._node.node import Node
     from dengine._server.etcd.connections import Server
     from dengine._server.http.admission import Admission
@@ -53,7 +53,7 @@ class EtcdPort(Collector):
 
     def __init__(
         self,
-        engine: EngineBase,
+        engine: LocalEngine,
         node: Node,
         config: Config,
         max_connections: int,

@@ -28,7 +28,7 @@ from dengine._server.gate import incidents
 from dengine._server.gate.memory import Hold
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Consistency, EngineBase
+    from dengine._core.calls.engine import Consistency, LocalEngine
     from dengine._core.calls.history import Row
     from dengine._core.store.kv import Pin
     from dengine._server.etcd.messages import (
@@ -101,7 +101,7 @@ def key_value(row: PartialRow, *, with_value: bool = True) -> KeyValue:
 
 
 # ------------------------------------------------------------------------------------- one range
-async def read_range(engine: EngineBase, request: RangeRequest) -> RangeResponse:
+async def read_range(engine: LocalEngine, request: RangeRequest) -> RangeResponse:
     """Handle a RangeRequest. The header carries the revision of the state that was read."""
     if not (key := request.key):
         raise no_key()
@@ -128,7 +128,7 @@ async def read_range(engine: EngineBase, request: RangeRequest) -> RangeResponse
 
 
 async def select(
-    engine: EngineBase, pin: Pin, span: Bounds, request: RangeRequest
+    engine: LocalEngine, pin: Pin, span: Bounds, request: RangeRequest
 ) -> RangeResponse:
     """Return the fields of a RangeResponse. `kvs` reads the values lazily."""
     limit = 0 if request.count_only else rows_needed(request)
@@ -175,7 +175,7 @@ def size_of(pin: Pin, span: Bounds, request: RangeRequest) -> int:
     return 0 if span.empty else pin.scan(b"", *span, part=ROWS).size()
 
 
-def may_be_large(engine: EngineBase, request: RangeRequest) -> bool:
+def may_be_large(engine: LocalEngine, request: RangeRequest) -> bool:
     """Return whether a request should wait for its turn among the large ranges."""
     if not (request.key and request.range_end):
         return False
@@ -191,7 +191,7 @@ def with_values(pin: Pin, rows: Iterable[PartialRow]) -> Iterator[PartialRow]:
         yield key, value, mod_revision, create_revision, version, lease
 
 
-def check_revision(engine: EngineBase, revision: int, newest: int) -> None:
+def check_revision(engine: LocalEngine, revision: int, newest: int) -> None:
     """Raise EtcdError if the revision, in etcd's numbering, is compacted or in the future."""
     if revision > to_etcd(newest):
         raise future_revision()
@@ -216,7 +216,7 @@ class View:
             self.size += results_size(rows)
             self.hold.reserve(self.size)
 
-    async def rewind(self, engine: EngineBase, revision: int, limit: int | None) -> None:
+    async def rewind(self, engine: LocalEngine, revision: int, limit: int | None) -> None:
         """Go back to `revision`, for the first `limit` rows and the count."""
         self.past = history.Rewind(engine, revision, self.pin.revision, *self.span, limit)
         while True:

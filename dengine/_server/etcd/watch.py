@@ -34,7 +34,7 @@ from dengine._server.gate.memory import response_memory
 from dengine.errors import AccessError, CompactedError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine._core.http.access import Caller
     from dengine._server.etcd.messages import (
         Event,
@@ -64,7 +64,7 @@ PUT, DELETE = 0, 1  # event types, and the filters that exclude them
 class Watch:
     """One watch and its position in the history. It has no `watcher` once it has been compacted."""
 
-    def __init__(self, engine: EngineBase, create: WatchCreateRequest, number: int) -> None:
+    def __init__(self, engine: LocalEngine, create: WatchCreateRequest, number: int) -> None:
         self.number = number
         self.first = create.start_revision  # may be a future revision
         self.filters = frozenset(create.filters) if create.filters else ()

@@ -36,7 +36,7 @@ from dengine._server.gate.memory import Hold
 from dengine._server.lease_permissions import restricted
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine._core.calls.history import Row
     from dengine._core.store.kv import Pin
     from dengine._model.types import Consistency
@@ -117,7 +117,7 @@ def begin(request: incidents.Request, path: str) -> Work:
 
 
 async def read(
-    engine: EngineBase, consistency: Consistency | None, size_of: Callable[[Pin], int]
+    engine: LocalEngine, consistency: Consistency | None, size_of: Callable[[Pin], int]
 ) -> Pin:
     """Return a view of the store, from which the caller may read about `size_of(view)` bytes."""
     pin = await node_api.pin(engine, consistency)
@@ -126,7 +126,7 @@ async def read(
 
 
 async def scan(
-    engine: EngineBase, consistency: Consistency | None, scan_of: Callable[[Pin], Scan[T]]
+    engine: LocalEngine, consistency: Consistency | None, scan_of: Callable[[Pin], Scan[T]]
 ) -> tuple[Pin, Scan[T]]:
     """Like `read`, for a range or a single key."""
     pin = await node_api.pin(engine, consistency)
@@ -135,19 +135,19 @@ async def scan(
 
 
 def row(
-    engine: EngineBase, consistency: Consistency | None, key: bytes
+    engine: LocalEngine, consistency: Consistency | None, key: bytes
 ) -> Awaitable[tuple[Pin, Scan[Row]]]:
     return scan(engine, consistency, lambda pin: pin.scan(b"", key, key + b"\0", part=ROWS))
 
 
-async def evaluate(engine: EngineBase, consistency: Consistency, command: bytes) -> TxnResult:
+async def evaluate(engine: LocalEngine, consistency: Consistency, command: bytes) -> TxnResult:
     """Run a read-only transaction. It reads the store as it is in its turn, which is no older."""
     await read(engine, consistency, lambda _: node_api.estimate_results(engine, command))
     current().is_final = True
     return node_api.evaluate(engine, command)
 
 
-async def commit(engine: EngineBase, caller: Caller, command: bytes) -> TxnResult:
+async def commit(engine: LocalEngine, caller: Caller, command: bytes) -> TxnResult:
     """Commit a transaction. It waits for a turn only afterwards, as its deadline was checked."""
     if caller is not UNRESTRICTED:
         command = await restricted(engine, caller, command)

@@ -49,7 +49,7 @@ from dengine._system.unpatched import monotonic
 from dengine.errors import AccessError, Error
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine._core.http.server import ResponseWriter
     from dengine._security.tls import PeerCertificate
 
@@ -92,7 +92,7 @@ class Admission:
     whether reads default to eventual consistency."""
 
     def __init__(
-        self, engine: EngineBase, operator_hash: bytes, *, required: bool, eventual: bool
+        self, engine: LocalEngine, operator_hash: bytes, *, required: bool, eventual: bool
     ) -> None:
         self.engine = engine
         self.operator_hash = operator_hash

@@ -15,7 +15,7 @@ from functools import partial
 from inspect import isawaitable
 from typing import TYPE_CHECKING, BinaryIO
 
-from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.engine import LocalEngine
 from dengine._core.http.response import Problem, title
 from dengine._core.http.server import Connection, HttpServer
 from dengine._core.node import status
@@ -81,7 +81,7 @@ class Health:
         node: Node,
         http: HttpServer | None,
         names: Set[str],
-        engine: EngineBase,
+        engine: LocalEngine,
         admission: Admission,
         config: Config,
     ) -> None:

@@ -10,7 +10,7 @@ from urllib.parse import unquote_to_bytes
 import msgspec
 
 from dengine._core.calls import leases
-from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.engine import LocalEngine
 from dengine._core.http.access import Caller, Permission
 from dengine._core.http.body import without_bom
 from dengine._model.arguments import check_ttl
@@ -82,7 +82,7 @@ class Revocation(msgspec.Struct):
 class Leases:
     """Handlers for /leases and /item. They raise dengine errors; see `with_problems`."""
 
-    def __init__(self, engine: EngineBase) -> None:
+    def __init__(self, engine: LocalEngine) -> None:
         self.engine = engine
 
     async def grant(self, request: Request) -> Response:
@@ -169,7 +169,7 @@ class Leases:
 
 
 async def read_lease(
-    engine: EngineBase, caller: Caller, id: int, consistency: Consistency | None
+    engine: LocalEngine, caller: Caller, id: int, consistency: Consistency | None
 ) -> tuple[int, int, int, list[bytes]] | None:
     """Return what `leases.lease` does, or raise AccessError."""
     await node_api.pin(engine, consistency)
@@ -183,12 +183,12 @@ async def read_lease(
     return found
 
 
-def revision(engine: EngineBase) -> dict[str, str]:
+def revision(engine: LocalEngine) -> dict[str, str]:
     """Return the Dengine-Revision header, by which clients recognize a node's response."""
     return {"Dengine-Revision": str(node_api.revision(engine))}
 
 
-def missing(what: str, engine: EngineBase) -> Response:
+def missing(what: str, engine: LocalEngine) -> Response:
     return problem_response(f"There is no such {what}.", f"{what}_not_found", 404, revision(engine))
 
 

@@ -38,7 +38,7 @@ from dengine._server.lease_permissions import restricted
 from dengine.errors import LeaseLostError, RequestError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine.config._schema import Config
 
 POLL_S = 0.1  # on a node that keeps no history for watches
@@ -74,7 +74,7 @@ class QueuePosition(msgspec.Struct):
 class Locks:
     """Handlers for /locks and /waiter. They raise dengine errors; see `with_problems`."""
 
-    def __init__(self, engine: EngineBase, config: Config) -> None:
+    def __init__(self, engine: LocalEngine, config: Config) -> None:
         self.engine = engine
         self.limits = config.limits
         self.deadline_s = config.http.request_timeout_ms / 1000

@@ -33,7 +33,7 @@ from dengine._values.records import encode_model
 from dengine.errors import Error, Refused, RequestError, ResultError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine._machines.async_runner import AsyncRunner
 
 PREFIX = "/machines/"
@@ -42,7 +42,7 @@ PREFIX = "/machines/"
 class Machines:
     """Handlers for /machines."""
 
-    def __init__(self, engine: EngineBase, runner: AsyncRunner) -> None:
+    def __init__(self, engine: LocalEngine, runner: AsyncRunner) -> None:
         self.engine = engine
         self.runner = runner
         self.sizes: dict[tuple[str, str], int] = {}  # of each method's last result, as an estimate

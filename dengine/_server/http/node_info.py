@@ -17,7 +17,7 @@ from dengine._server.http.idempotency import deadline_times
 from dengine._server.http.puts import MAX_PUTS
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine.config._schema import Config
 
 
@@ -52,7 +52,7 @@ class NodeRole(msgspec.Struct):
     leader_process: str | None
 
 
-def node_limits(engine: EngineBase, config: Config, _: Request) -> Response:
+def node_limits(engine: LocalEngine, config: Config, _: Request) -> Response:
     """Serve GET /limits. Clients call it for a deadline, and before they grow a batch."""
     state = status.report(node_api.driver_of(engine))
     limits = NodeLimits(
@@ -70,7 +70,7 @@ def node_limits(engine: EngineBase, config: Config, _: Request) -> Response:
     return Response(msgspec.json.encode(limits), headers=headers)
 
 
-def role(engine: EngineBase, config: Config, _: Request) -> Response:
+def role(engine: LocalEngine, config: Config, _: Request) -> Response:
     consistency = config.raft.read_consistency.default_consistency
     is_leader = status.is_primary(node_api.driver_of(engine))
     leader = status.leader_process(node_api.driver_of(engine))

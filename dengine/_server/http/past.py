@@ -11,13 +11,13 @@ from dengine._server.http.handler import Request, Response, as_json, number, pro
 from dengine.errors import CompactedError, Error, RequestError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine._node.node import Node
     from dengine._server.http.routes import Table
 
 
 class PastRoutes:
-    def __init__(self, node: Node, engine: EngineBase) -> None:
+    def __init__(self, node: Node, engine: LocalEngine) -> None:
         self.node = node
         self.engine = engine
 

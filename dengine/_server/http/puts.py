@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, cast
 import msgspec
 from msgspec import Meta
 
-from dengine._core.calls.engine import EngineBase, write_expires_ms
+from dengine._core.calls.engine import LocalEngine, write_expires_ms
 from dengine._core.calls.puts import can_propose, submit
 from dengine._core.http.access import UNRESTRICTED, Caller, Guard, Permission
 from dengine._core.http.body import without_bom
@@ -56,7 +56,7 @@ decode = msgspec.json.Decoder(PutGroup).decode
 class Puts:
     """Handler for POST /puts."""
 
-    def __init__(self, engine: EngineBase, limits: Limits, guard: Guard) -> None:
+    def __init__(self, engine: LocalEngine, limits: Limits, guard: Guard) -> None:
         self.engine = engine
         self.limits = limits
         self.guard = guard

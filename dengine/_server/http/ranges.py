@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.engine import LocalEngine
 from dengine._core.calls.pacing import BUFFERED_BYTES
 from dengine._core.http import listing
 from dengine._core.http.headers import prefers
@@ -63,7 +63,7 @@ class RangeQuery(msgspec.Struct, frozen=True):
     consistency: Consistency | None  # None for the node's default
 
 
-async def get_range(engine: EngineBase, request: Request) -> Response | Problem:
+async def get_range(engine: LocalEngine, request: Request) -> Response | Problem:
     """Serve GET /kv."""
 
     def scan_of(pin: Pin) -> Scan[object]:

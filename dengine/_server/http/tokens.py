@@ -33,7 +33,7 @@ from dengine._server.http.handler import Request, Response, as_json, problem_res
 from dengine.errors import Error, RequestError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine._server.http.routes import Table
 
 PATH = "/admin/tokens"
@@ -69,7 +69,7 @@ class TokenRequest(GrantRequest):
 class Tokens:
     """Handlers for /admin/tokens."""
 
-    def __init__(self, engine: EngineBase) -> None:
+    def __init__(self, engine: LocalEngine) -> None:
         self.engine = engine
 
     def routes(self) -> Table:

@@ -13,7 +13,7 @@ from urllib.parse import parse_qs
 from msgspec.json import encode
 
 from dengine._api.deletions import delete_in_chunks
-from dengine._core.calls.engine import EngineBase, write_expires_ms
+from dengine._core.calls.engine import LocalEngine, write_expires_ms
 from dengine._core.calls.writes import TxnResult
 from dengine._core.http.access import Permission
 from dengine._core.http.body import without_bom
@@ -63,7 +63,7 @@ USUAL_QUERIES: dict[str, Consistency] = {  # quicker than `parse_query`
 }
 
 
-async def transact(engine: EngineBase, limits: Limits, request: Request) -> Response:
+async def transact(engine: LocalEngine, limits: Limits, request: Request) -> Response:
     """Serve POST /txn."""
     is_packed = request.headers.get("content-type") == MSGPACK
     # Checking the permission for each key takes longer than decoding a packed body.
@@ -130,7 +130,7 @@ def response_to(
     return Response(body, headers=headers, calls=calls)
 
 
-async def delete_range(engine: EngineBase, request: Request) -> Response:
+async def delete_range(engine: LocalEngine, request: Request) -> Response:
     """Serve DELETE /kv."""
     revisions: list[int] = []  # of the commits so far
     counts: list[int] = []  # of the keys that they deleted
@@ -228,7 +228,7 @@ def check_conditions(request: Request, instead: str) -> None:
 
 
 def commit(
-    engine: EngineBase, request: Request, command: bytes, index: int = 0
+    engine: LocalEngine, request: Request, command: bytes, index: int = 0
 ) -> Awaitable[TxnResult]:
     """Commit the write with the request's Idempotency-Key, if any. `index` distinguishes the writes
     of one request, so that each gets its own key."""

@@ -16,7 +16,7 @@ from typing import NamedTuple, TypedDict
 import msgspec
 
 from dengine._core.calls import history
-from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.engine import LocalEngine
 from dengine._core.calls.pacing import SMALL_BYTES, TINY_BYTES
 from dengine._core.http.changes import event_text
 from dengine._core.http.response import Problem
@@ -60,7 +60,7 @@ class WatchQuery(TypedDict):
 class WatchHandler:
     """Handler for GET /watch."""
 
-    def __init__(self, engine: EngineBase, limit: int, beat_s: float = HEARTBEAT_S) -> None:
+    def __init__(self, engine: LocalEngine, limit: int, beat_s: float = HEARTBEAT_S) -> None:
         self.engine = engine
         self.limit = limit
         self.heartbeats = Heartbeats(engine, beat_s)
@@ -174,7 +174,7 @@ class Heartbeats:
     the history, since a client can resume only from a revision that is still in it.
     """
 
-    def __init__(self, engine: EngineBase, seconds: float) -> None:
+    def __init__(self, engine: LocalEngine, seconds: float) -> None:
         self.engine = engine
         self.seconds = seconds
         self.newest: list[asyncio.Future[bool | None]] = []  # since the last tick

@@ -30,7 +30,7 @@ from dengine._shared.handshake import OPTIONAL_PIN
 from dengine.errors import Error, NotProposedError, RequestError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.engine import LocalEngine
     from dengine._core.shared.server import Connection
     from dengine._core.store.kv import Pin
     from dengine._machines.async_runner import AsyncRunner
@@ -57,7 +57,7 @@ class ServerState:
     """What the connections of one node share."""
 
     node: Node
-    engine: EngineBase
+    engine: LocalEngine
     runner: AsyncRunner | None
     on_last_close: Callable[[], object] | None  # None for `dengine serve`, which outlives its users
     handles: dict[bytes, Handle] = field(default_factory=dict)

@@ -24,7 +24,7 @@ import uvloop
 
 import dengine
 from dengine import _later as later
-from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.engine import LocalEngine
 from dengine._model.names import LOG_FILE
 from dengine._model.remote_errors import explainers, pack_error
 from dengine._node import ports
@@ -81,7 +81,7 @@ class Helper:
         self.loop.set_default_executor(Executor())
         self.stop = asyncio.Event()
         self.server: SharedServer | None = None
-        self.engine = EngineBase()
+        self.engine = LocalEngine()
 
     async def run(self) -> None:
         self.loop.set_exception_handler(logs.log_loop_error)

@@ -18,7 +18,7 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 import dengine
-from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.engine import LocalEngine
 from dengine._core.node.status import term_starts
 from dengine._core.shared.server import Connection
 from dengine._core.shared.table import NodeTable
@@ -55,7 +55,7 @@ class SharedServer(ServerState):
     def __init__(
         self,
         node: Node,
-        engine: EngineBase,
+        engine: LocalEngine,
         runner: AsyncRunner | None,
         options: Options,
         http: Callable[[], asyncio.Protocol],

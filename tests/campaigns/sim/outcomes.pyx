@@ -2,13 +2,13 @@
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport EVENTUAL, Outcome
-from dengine._core.calls.engine cimport EngineBase, AsyncCall
+from dengine._core.calls.engine cimport LocalEngine, AsyncCall
 from dengine._core.calls.future cimport pending_future
 from dengine._core.calls.store cimport Call, LocalStore
 from dengine._core.store.command cimport GET
 
 
-def engine(EngineBase gate not None, int op, int status):
+def engine(LocalEngine gate not None, int op, int status):
     """Return the future of a call completed with `status`. The engine must run in this loop."""
     cdef AsyncCall task = AsyncCall.__new__(AsyncCall)
     task.op = op
@@ -25,7 +25,7 @@ def engine(EngineBase gate not None, int op, int status):
     return task.future
 
 
-def torn(EngineBase gate not None):
+def torn(LocalEngine gate not None):
     """Return the future of a read admitted just before a batch in the same step runs out of memory
     and leaves the store inconsistent."""
     cdef AsyncCall task = AsyncCall.__new__(AsyncCall)
