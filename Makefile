@@ -11,7 +11,7 @@ TESTS ?=
 RUN := .venv/bin/python
 PIP = $(RUN) -m pip install --quiet --disable-pip-version-check --no-compile
 CORE := $(wildcard dengine/_core/*/*.pyx dengine/_core/*/*.pxd dengine/_core/*/*.h)
-SIM := $(wildcard tests/campaigns/*/*.pyx tests/campaigns/*/*.pxd)
+SIM := $(wildcard tests/sim/*.pyx tests/sim/*.pxd tests/campaigns/*/*.pyx tests/campaigns/*/*.pxd)
 QUICK_MODULES := 'sim/* torture/*'
 BENCH_MODULES := 'sim/bench_log sim/disk sim/memfs sim/views sim/work'
 
@@ -178,7 +178,7 @@ threads: $(BUILT_TESTS) $(INSTALLED) ## run threaded programs with pauses at swi
 		$(if $(MINUTES),--minutes $(MINUTES)) $(if $(ONLY),--only "$(ONLY)")
 
 sim: $(BUILT_TESTS) $(INSTALLED) ## run the cluster simulator: SEEDS= FROM= WORKERS= MINUTES= SEED= TRACE=1
-	$(RUN) -m tests.campaigns.sim $(if $(SEEDS),--seeds $(SEEDS)) $(if $(FROM),--from $(FROM)) \
+	$(RUN) -m tests.sim $(if $(SEEDS),--seeds $(SEEDS)) $(if $(FROM),--from $(FROM)) \
 		$(if $(WORKERS),--workers $(WORKERS)) $(if $(MINUTES),--minutes $(MINUTES)) \
 		$(if $(TRACE),--trace) $(if $(SEED),--seed $(SEED))
 

@@ -226,7 +226,8 @@ def entry_point(source: Path) -> list[tuple[str, str]]:
 
 
 def extensions(modules: list[str] = MODULES) -> list[Extension]:
-    sources = named("dengine/_core", modules) + named("tests/campaigns", TESTS)
+    sources = named("dengine/_core", modules)
+    sources += named("tests", TESTS) + named("tests/campaigns", TESTS)
     if HTTP2 in sources and not has_nghttp2():
         sources.remove(HTTP2)
     if LINUX_ONLY in sources and not LINUX:

@@ -34,7 +34,7 @@ from tests.support.sample import outside_the_sample
 
 pytest.register_assert_rewrite("tests.released.checks", "tests.support.limited_tokens")
 
-COMPILED = importlib.util.find_spec("tests.campaigns.sim.live") is not None
+COMPILED = importlib.util.find_spec("tests.sim.live") is not None
 LEAK_CHECKED = (
     "tests/core/",
     *(
@@ -248,7 +248,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
         return True  # such a file may import packages that `make test` does not install
     if not COMPILED:
         return None
-    from tests.campaigns.sim.live import COUNTED
+    from tests.sim.live import COUNTED
 
     name = str(collection_path.relative_to(ROOT))
     wanted = name.startswith(tuple(test.partition("::")[0] for test in DEBUGGED))
@@ -290,7 +290,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item], config: pytest.Confi
         items[:] = spread(items)
     if not COMPILED:
         return
-    from tests.campaigns.sim.live import COUNTED
+    from tests.sim.live import COUNTED
 
     for item in items:
         if COUNTED and not item.nodeid.startswith(DEBUGGED):
@@ -310,7 +310,7 @@ def _check_for_leaks(request: pytest.FixtureRequest) -> Iterator[None]:
     if not COMPILED or not request.node.nodeid.startswith(LEAK_CHECKED):
         yield
         return
-    from tests.campaigns.sim.live import COUNTED, blocks
+    from tests.sim.live import COUNTED, blocks
 
     before = blocks() if COUNTED else {}
     yield

@@ -4,9 +4,9 @@ from contextlib import closing
 from pathlib import Path
 
 from pytest_benchmark.fixture import BenchmarkFixture
-from tests.campaigns.sim.bench_log import LogBench
+from tests.sim.bench_log import LogBench
 
-from tests.campaigns.sim import work
+from tests.sim import work
 
 BATCH = 100  # entries per call; a single one would take less time than the call from Python
 PAYLOAD = b"p" * 256

@@ -21,7 +21,7 @@ import dengine
 from dengine._api import backend, locks
 from dengine.cli import watchdog
 from dengine.errors import LeaseLostError
-from tests.campaigns.sim.locking import KeyValue, key_ahead
+from tests.sim.locking import KeyValue, key_ahead
 from tests.support.cluster import eventually
 
 SOON_S = 10.0

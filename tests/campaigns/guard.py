@@ -11,7 +11,7 @@ times, the difference gives the cost of 2n, and the median of three such rounds 
 The counts depend on the compiler, interpreter and C library, so the guard is skipped, with exit
 status 77, if these differ from the ones in the file. glibc is forced to use its baseline x86-64
 routines, so the processor matters only if it lacks a CRC instruction. The operations are in
-tests/campaigns/sim/work.pyx, except those that need Python.
+tests/sim/work.pyx, except those that need Python.
 
 The guard also fails if the set of operations changes. It is skipped in a debug build, and without
 Valgrind.
@@ -93,7 +93,7 @@ class Transport:
 
 def compiled() -> Iterator[tuple[str, int, Work]]:
     """Yield (name, n, function that runs it n times) for the operations that run purely in C."""
-    from tests.campaigns.sim import work
+    from tests.sim import work
 
     store, applying = work.StoreWork(), work.ApplyWork()
     logging, rounds = work.LogWork(), work.RaftWork()
@@ -116,7 +116,7 @@ def compiled() -> Iterator[tuple[str, int, Work]]:
 
 def counter() -> Callable[[str, int, Work], None]:
     """Return a function that runs one operation between Callgrind dump markers."""
-    from tests.campaigns.sim import work
+    from tests.sim import work
 
     # Leave Python's allocator with free pages, and start each round at a different offset in them.
     # At a page boundary, every operation would allocate and release a page.
@@ -141,7 +141,7 @@ async def measure(directory: Path) -> None:
     """Run all operations, printing their names in order."""
     import dengine
     from dengine._core.http.server import HttpServer
-    from tests.campaigns.sim.fake_driver import FakeDriver
+    from tests.sim.fake_driver import FakeDriver
 
     count = counter()
     for name, n, operate in compiled():
@@ -278,7 +278,7 @@ def compare(before: dict[str, float], now: dict[str, float]) -> tuple[list[str],
 
 def skipped(update: bool = False) -> str:
     """Return why the guard cannot run here, or "" if it can."""
-    from tests.campaigns.sim.live import COUNTED
+    from tests.sim.live import COUNTED
 
     if shutil.which("valgrind") is None:
         return "valgrind is not installed"

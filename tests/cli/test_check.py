@@ -23,10 +23,10 @@ from dengine._node import datadir
 from dengine.cli.fsck.findings import Severity
 from dengine.cli.fsck.scan import scan_directory
 from dengine.errors import CorruptionError, FormatError, StorageError
-from tests.campaigns.sim.bench_log import LogBench
 from tests.cli.invoke import dengine as run
 from tests.core.histories import COMMAND
 from tests.core.small_logs import of_format
+from tests.sim.bench_log import LogBench
 from tests.support.cluster import ROOT, Cluster
 from tests.support.features import needs_boot_id
 from tests.support.processes import WAIT_S, child, finish

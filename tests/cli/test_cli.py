@@ -22,8 +22,8 @@ from dengine.cli import kv, root
 from dengine.client._connection import RAFT
 from dengine.config import _schema
 from dengine.version import VERSION
-from tests.campaigns.sim.problems import problem
 from tests.cli.invoke import dengine
+from tests.sim.problems import problem
 from tests.support.cluster import free_ports
 from tests.support.fake_node import Handler, Peer, drop, hang
 

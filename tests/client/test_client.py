@@ -25,8 +25,8 @@ from dengine.client._deadline import Deadline
 from dengine.client._network import UNACKNOWLEDGED_MS
 from dengine.client._response import ERRORS, retry_after, row_of
 from dengine.client._retry_state import RETRY_WINDOW_S
-from tests.campaigns.sim.problems import problem
 from tests.client.dns import fake_dns
+from tests.sim.problems import problem
 from tests.support.cluster import eventually, free_ports
 from tests.support.fake_node import Handler, drop, hang, serving
 from tests.support.interrupts import runs_handlers

@@ -8,7 +8,7 @@ from dengine._core.http.response import Problem
 from dengine._model.outcomes import OUTCOMES
 from dengine.client._connection import Response
 from dengine.client._response import parse_error
-from tests.campaigns.sim.problems import problem
+from tests.sim.problems import problem
 
 
 def test_sentence_that_the_last_release_parses():

@@ -16,9 +16,9 @@ from dengine._core.base.interfaces import Status
 from dengine._core.http.response import NUMBERS, Problem, title
 from dengine._model.outcomes import OUTCOMES, Action, Data, OutcomeSpec, conflict, failure
 from dengine.client import Client
-from tests.campaigns.sim import outcomes
-from tests.campaigns.sim.problems import problem
 from tests.http.harness import Server, request, serving
+from tests.sim import outcomes
+from tests.sim.problems import problem
 from tests.support.cluster import ROOT
 from tests.support.fake_node import Peer, drop
 from tests.support.fake_node import serving as serving_kv

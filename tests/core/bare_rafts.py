@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.campaigns.sim.bare import BareRaft, Msg
+from tests.sim.bare import BareRaft, Msg
 
 VOTE, VOTED, APPEND, HEARD, DURABLE = 2, 3, 4, 5, 6
 PRE, GRANTED, MARKED, REJECTED, DIVERGED = 1, 2, 4, 8, 16

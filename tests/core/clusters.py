@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dengine._core.node import control
-from tests.campaigns.sim import history
+from tests.sim import history
 
 SECOND = 1_000_000
 

@@ -16,7 +16,7 @@ def make():
 
     With a `version`, the nodes are of 0.9, and stay at that cluster version until they restart.
     """
-    from tests.campaigns.sim.cluster import Cluster
+    from tests.sim.cluster import Cluster
 
     clusters = []
 
@@ -41,7 +41,7 @@ def make():
 @pytest.fixture
 def stage():
     """Factory for clusters without randomness, led by node 0. They are closed after the test."""
-    from tests.campaigns.sim.stage import Stage
+    from tests.sim.stage import Stage
 
     clusters = []
 

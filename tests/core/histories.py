@@ -11,8 +11,8 @@ from contextlib import suppress
 
 from dengine._core.base.crc import checksum
 from dengine.errors import StorageError
-from tests.campaigns.sim.bench_log import LogBench
-from tests.campaigns.sim.disk import Disk
+from tests.sim.bench_log import LogBench
+from tests.sim.disk import Disk
 
 DISK_FIRST, MEM_FIRST = 0, 1
 NOOP, COMMAND = 1, 2

@@ -4,9 +4,9 @@ import struct
 
 from dengine._core.base.crc import checksum
 from dengine._core.inspect.reader import HEADER_BYTES
-from tests.campaigns.sim.bench_log import LogBench
-from tests.campaigns.sim.disk import Disk
 from tests.core.histories import COMMAND, DISK_FIRST
+from tests.sim.bench_log import LogBench
+from tests.sim.disk import Disk
 
 KB, MB = 1 << 10, 1 << 20
 FIRST_CRC = checksum((7).to_bytes(8, "little"))  # CRC of the cluster id, which seeds the chain

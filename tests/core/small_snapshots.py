@@ -3,9 +3,9 @@
 import random
 
 from dengine._core.store.kv import KV
-from tests.campaigns.sim.bench_snapshot import LIMITS, ReaderBench, WriterBench, put
-from tests.campaigns.sim.disk import Disk
-from tests.campaigns.sim.store import check, remove, store
+from tests.sim.bench_snapshot import LIMITS, ReaderBench, WriterBench, put
+from tests.sim.disk import Disk
+from tests.sim.store import check, remove, store
 
 PAGE, FRAME_HEADER = 4096, 16
 NAME = "snapshot/0000000000000005.snap"

@@ -7,9 +7,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dengine.errors import FormatError, InvariantError
-from tests.campaigns.sim.slices import Slices, delete, delete_if, put, put_if
-from tests.campaigns.sim.store import check, lookup
-from tests.campaigns.sim.views import encode_batch
+from tests.sim.slices import Slices, delete, delete_if, put, put_if
+from tests.sim.store import check, lookup
+from tests.sim.views import encode_batch
 
 BUCKET_KEYS = 384
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from dengine._core.base.interfaces import Status
-from tests.campaigns.sim.watch_probe import WatchProbe
 from tests.core.clusters import converge, followers, wait_for, write
+from tests.sim.watch_probe import WatchProbe
 
 MS, SECOND = 1000, 1_000_000
 LINEARIZABLE, LEASE, EVENTUAL = range(3)

@@ -7,8 +7,8 @@ import errno
 import pytest
 
 from dengine._core.node import control
-from tests.campaigns.sim.nodes import PATH
 from tests.core.clusters import SECOND, drop_past, followers, write
+from tests.sim.nodes import PATH
 
 
 @pytest.fixture

@@ -8,8 +8,8 @@ import pytest
 
 from dengine._core.node import control
 from dengine.errors import CorruptionError
-from tests.campaigns.sim.nodes import PATH
 from tests.core.clusters import SECOND, followers, write
+from tests.sim.nodes import PATH
 
 PAGE = 4096
 SEGMENT = f"{PATH}/log/{1:016x}.seg"

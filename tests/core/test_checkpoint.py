@@ -12,8 +12,6 @@ import pytest
 from dengine._core.node import control
 from dengine._core.shared.table import NodeTable
 from dengine.errors import CorruptionError
-from tests.campaigns.sim import views
-from tests.campaigns.sim.nodes import PATH
 from tests.core.clusters import write
 from tests.core.transfers import (
     MS,
@@ -24,6 +22,8 @@ from tests.core.transfers import (
     miss_large_values,
     received,
 )
+from tests.sim import views
+from tests.sim.nodes import PATH
 
 STRATEGIES = pytest.mark.parametrize("strategy", [0, 1], ids=["DiskFirst", "MemFirst"])
 VOTE, OFFER = 2, 13

@@ -1,6 +1,6 @@
 """Simulated clusters under seeded load and faults, with invariants checked at every step.
 
-To trace a failing seed, run `python -m tests.campaigns.sim --seed N --trace`.
+To trace a failing seed, run `python -m tests.sim --seed N --trace`.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from dengine._core.base.interfaces import Status
 from dengine._core.inspect.reader import SEGMENT_DATA
 from dengine._core.node import status
 from dengine.errors import ConfigError, StorageError
-from tests.campaigns.sim import history
-from tests.campaigns.sim.checks import Violation
-from tests.campaigns.sim.plan import Fault, Plan, plan
-from tests.campaigns.sim.run import PAGE, Run, run
-from tests.campaigns.sim.views import build_frame, check_frame
 from tests.core.clusters import followers, wait_for
+from tests.sim import history
+from tests.sim.checks import Violation
+from tests.sim.plan import Fault, Plan, plan
+from tests.sim.run import PAGE, Run, run
+from tests.sim.views import build_frame, check_frame
 
-FOUND = Path(__file__).parents[1] / "campaigns/sim/found"
+FOUND = Path(__file__).parents[1] / "sim/found"
 MS = 1000
 SECOND = 1_000_000
 LINEARIZABLE, LEASE, EVENTUAL = 0, 1, 2

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from dengine._core.base.crc import checksum
 from dengine.errors import TooLargeError
-from tests.campaigns.sim import views
+from tests.sim import views
 
 OK, END, SHORT, LENGTH, CRC, ORDER, KIND = range(7)
 MAX_KEY, MAX_VALUE = 4096, 16 << 20

@@ -3,7 +3,7 @@
 import pytest
 
 from dengine._core.base.interfaces import Status
-from tests.campaigns.sim.cluster import Cluster
+from tests.sim.cluster import Cluster
 
 SECOND = 1_000_000
 DAY_MS = 86_400_000

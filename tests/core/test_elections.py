@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import pytest
 
-from tests.campaigns.sim.bare import BareRaft, Msg
 from tests.core.bare_rafts import (
     APPEND,
     GRANTED,
@@ -24,6 +23,7 @@ from tests.core.bare_rafts import (
     serving,
 )
 from tests.core.clusters import SECOND
+from tests.sim.bare import BareRaft, Msg
 
 
 @pytest.mark.parametrize(

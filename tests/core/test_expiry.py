@@ -2,8 +2,8 @@
 
 import random
 
-from tests.campaigns.sim.expiry import Expiry
-from tests.campaigns.sim.leases import FIRST_OWN
+from tests.sim.expiry import Expiry
+from tests.sim.leases import FIRST_OWN
 
 
 class Model:

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from dengine.errors import StorageError
-from tests.campaigns.sim.bench_log import LogBench
-from tests.campaigns.sim.disk import Disk
 from tests.core.histories import COMMAND, DISK_FIRST, MEM_FIRST, History, marks, newest_mark
+from tests.sim.bench_log import LogBench
+from tests.sim.disk import Disk
 
 SEGMENT = 256 << 10
 FAR_US = 600_000_000  # long enough that a deferred sync never becomes due

@@ -8,9 +8,9 @@ from contextlib import suppress
 
 import pytest
 
-from tests.campaigns.sim.cluster import Cluster
-from tests.campaigns.sim.disk_tracker import Violation
-from tests.campaigns.sim.views import build_frame, encode_put, encode_record
+from tests.sim.cluster import Cluster
+from tests.sim.disk_tracker import Violation
+from tests.sim.views import build_frame, encode_put, encode_record
 
 (HELLO, VOTE, VOTED, APPEND, HEARD, DURABLE, FORWARD, REFUSED, READ, GRANTED, PING, BYE) = range(
     1, 13

@@ -5,8 +5,8 @@ import random
 import pytest
 
 from dengine._core.base.interfaces import Status
-from tests.campaigns.sim.history import OK
 from tests.core.clusters import followers, wait_for
+from tests.sim.history import OK
 
 NO_SPACE = Status.NO_SPACE
 MB = 1 << 20

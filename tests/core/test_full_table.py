@@ -6,8 +6,8 @@ import pytest
 
 from dengine._core.base.interfaces import Status
 from dengine._core.node.status import IDEMPOTENCY_RESULT_BYTES
-from tests.campaigns.sim.keys import fill
 from tests.core.clusters import SECOND, converge, followers, wait_for
+from tests.sim.keys import fill
 
 MS = 1000
 OK, KEYS_FULL, UNKNOWN = Status.OK, Status.KEYS_FULL, Status.UNKNOWN

@@ -5,7 +5,7 @@ from bisect import bisect_left
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.campaigns.sim.views import measured
+from tests.sim.views import measured
 
 BOUNDS_US = [n * 10**power for power in range(1, 7) for n in (1, 2, 5)] + [10**7]
 

@@ -13,8 +13,8 @@ import pytest
 
 from dengine.errors import InvariantError
 from tests.campaigns.mutants import plant
-from tests.campaigns.sim.bare import BareRaft
 from tests.core.bare_rafts import APPEND
+from tests.sim.bare import BareRaft
 from tests.support.builds import PLANTED, why_not
 
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.campaigns.sim.keys import Keys
+from tests.sim.keys import Keys
 
 
 @pytest.mark.long

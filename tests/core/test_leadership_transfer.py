@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from dengine.errors import RequestError, UnavailableError
-from tests.campaigns.sim.bare import BareRaft
 from tests.core.bare_rafts import (
     DURABLE,
     GRANTED,
@@ -19,6 +18,7 @@ from tests.core.bare_rafts import (
     serving,
 )
 from tests.core.clusters import followers, wait_for
+from tests.sim.bare import BareRaft
 
 TIMEOUT_NOW = 16
 FORCED = 128

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.campaigns.sim import live
+from tests.sim import live
 from tests.support.cluster import ROOT
 
 LEAKY_TESTS = """
 import ctypes
 from dengine._core.store.kv import KV
-from tests.campaigns.sim.store import store
+from tests.sim.store import store
 
 KEPT = []
 

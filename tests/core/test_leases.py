@@ -6,7 +6,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from tests.campaigns.sim.leases import FIRST_OWN, Table, measure
+from tests.sim.leases import FIRST_OWN, Table, measure
 
 keys = st.sampled_from([b"a", b"a\0", b"b", b"\xff" * 9, *(b"key%d" % i for i in range(40))])
 which = st.integers(0, 1000)

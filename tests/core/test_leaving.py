@@ -3,8 +3,8 @@ leader."""
 
 from __future__ import annotations
 
-from tests.campaigns.sim import history
 from tests.core.clusters import SECOND, wait_for, write
+from tests.sim import history
 
 MS = 1000
 

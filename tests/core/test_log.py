@@ -7,9 +7,6 @@ from typing import Any
 import pytest
 
 from dengine.errors import CorruptionError, InvariantError, StorageError
-from tests.campaigns.sim.bench_log import LogBench
-from tests.campaigns.sim.disk import Disk
-from tests.campaigns.sim.views import encode_record
 from tests.core.histories import (
     COMMAND,
     DATA,
@@ -20,6 +17,9 @@ from tests.core.histories import (
     crc_of,
 )
 from tests.core.small_logs import FIRST_CRC, KB, MB, add, opened, write_all
+from tests.sim.bench_log import LogBench
+from tests.sim.disk import Disk
+from tests.sim.views import encode_record
 
 
 # ------------------------------------------------------------------------------- records

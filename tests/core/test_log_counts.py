@@ -5,11 +5,11 @@ import errno
 import pytest
 
 from dengine.errors import StorageError
-from tests.campaigns.sim.bench_log import SYNC, WRITE, LogBench
-from tests.campaigns.sim.disk import Disk
-from tests.campaigns.sim.views import encode_record
 from tests.core.histories import DISK_FIRST, MEM_FIRST, NOOP, newest_mark
 from tests.core.small_logs import FIRST_CRC, KB, MB, add, opened, write_all
+from tests.sim.bench_log import SYNC, WRITE, LogBench
+from tests.sim.disk import Disk
+from tests.sim.views import encode_record
 
 INLINE = 512 * KB
 

@@ -5,9 +5,9 @@ import errno
 import pytest
 
 from dengine.errors import CorruptionError, StorageError
-from tests.campaigns.sim.bench_log import LogBench
 from tests.core.histories import DATA, DISK_FIRST, MEM_FIRST
 from tests.core.small_logs import KB, add, opened, write_all
+from tests.sim.bench_log import LogBench
 
 FIRST = f"log/{1:016x}.seg"
 

@@ -12,9 +12,9 @@ import pytest
 
 from dengine._core.node.peer import Peer
 from dengine.errors import CorruptionError, RemovedError, RequestError, UnavailableError
-from tests.campaigns.sim import views
-from tests.campaigns.sim.nodes import PATH
 from tests.core.clusters import SECOND, converge, followers, wait_for
+from tests.sim import views
+from tests.sim.nodes import PATH
 
 HELLO, FORWARD, BYE, REGISTER = 1, 7, 12, 16
 OUTDATED, REMOVED = 1, 2

@@ -7,8 +7,8 @@ import pytest
 
 from dengine._core.base.crc import checksum
 from dengine.errors import CorruptionError, FormatError, StorageError
-from tests.campaigns.sim.bench_log import MetaBench
-from tests.campaigns.sim.disk import Disk
+from tests.sim.bench_log import MetaBench
+from tests.sim.disk import Disk
 
 PAGE = 4096
 SLOT = 96  # bytes of a slot that are in use

@@ -8,9 +8,9 @@ import struct
 import pytest
 
 from dengine._core.node import status
-from tests.campaigns.sim import history
-from tests.campaigns.sim.neighbor import Neighbors
-from tests.campaigns.sim.views import build_frame
+from tests.sim import history
+from tests.sim.neighbor import Neighbors
+from tests.sim.views import build_frame
 
 SECOND = 1_000_000
 HELLO, FORWARD, REFUSED, READ, GRANTED, PING, BYE, NAMED = 1, 7, 8, 9, 10, 11, 12, 17

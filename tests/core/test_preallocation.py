@@ -6,9 +6,9 @@ import os
 import pytest
 
 from dengine.errors import StorageError
-from tests.campaigns.sim.bench_log import LogBench, discard, found
 from tests.core.histories import DISK_FIRST, MEM_FIRST
 from tests.core.small_logs import KB, MB, add, opened, write_all
+from tests.sim.bench_log import LogBench, discard, found
 from tests.support.features import needs_file_leases
 
 STRATEGIES = pytest.mark.parametrize("strategy", [DISK_FIRST, MEM_FIRST])

@@ -5,7 +5,7 @@ from itertools import combinations
 
 import pytest
 
-from tests.campaigns.sim.views import quorum_of
+from tests.sim.views import quorum_of
 
 
 def majorities(half: int) -> list[set[int]]:

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-from tests.campaigns.sim.bare import BareRaft
 from tests.core.bare_rafts import (
     APPEND,
     DURABLE,
@@ -16,6 +15,7 @@ from tests.core.bare_rafts import (
     leader,
     serving,
 )
+from tests.sim.bare import BareRaft
 
 
 def test_no_read_before_the_no_op_of_the_term_is_committed():

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.campaigns.sim.bare import BareRaft
 from tests.core.bare_rafts import APPEND, GRANTED, MARKED, PRE, VOTE, VOTED, only
+from tests.sim.bare import BareRaft
 
 
 def recovering_node(log=(1, 1, 1), term=1, **options) -> BareRaft:

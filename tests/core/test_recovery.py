@@ -8,9 +8,6 @@ import pytest
 
 from dengine._core.base.crc import checksum
 from dengine.errors import CorruptionError, FormatError, StorageError
-from tests.campaigns.sim.bench_log import LogBench, found
-from tests.campaigns.sim.disk import Disk
-from tests.campaigns.sim.views import encode_record
 from tests.core.histories import (
     COMMAND,
     DATA,
@@ -24,6 +21,9 @@ from tests.core.histories import (
     marks,
 )
 from tests.core.small_logs import of_format
+from tests.sim.bench_log import LogBench, found
+from tests.sim.disk import Disk
+from tests.sim.views import encode_record
 
 SEGMENT = 16 << 10
 SEEDS = 2000

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.campaigns.sim.bench_log import LogBench
 from tests.core.small_logs import KB, add, opened, write_all
+from tests.sim.bench_log import LogBench
 
 
 def with_a_dead_segment():

@@ -8,7 +8,6 @@ from __future__ import annotations
 import pytest
 
 from dengine.errors import CorruptionError
-from tests.campaigns.sim.bare import BareRaft, Msg
 from tests.core.bare_rafts import (
     APPEND,
     DIVERGED,
@@ -25,6 +24,7 @@ from tests.core.bare_rafts import (
     only,
     serving,
 )
+from tests.sim.bare import BareRaft, Msg
 
 FULL, PACKED = 32, 64  # flags of HEARD
 

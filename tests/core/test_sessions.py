@@ -6,8 +6,8 @@ import struct
 
 import pytest
 
-from tests.campaigns.sim.views import build_frame, decode_command
 from tests.core.clusters import converge, followers, wait_for
+from tests.sim.views import build_frame, decode_command
 
 MS, SECOND = 1000, 1_000_000
 OK, MISSING, NOT_PROPOSED, UNKNOWN = 0, 1, 3, 4

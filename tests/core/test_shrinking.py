@@ -8,9 +8,9 @@ from random import Random
 import pytest
 
 from dengine._core.node import control
-from tests.campaigns.sim.cluster import Cluster
 from tests.core.clusters import SECOND, converge, drop_past, followers, wait_for, write
 from tests.core.transfers import SNAPSHOTS
+from tests.sim.cluster import Cluster
 
 KIB, MS = 1 << 10, 1000
 OPTIONS = {"shrink_bytes": 100 * KIB, "segment_bytes": 32 * KIB, "snapshot_keep_bytes": 0}

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from tests.campaigns.sim import __main__ as runner
-from tests.campaigns.sim.cover import EXPECTED
-from tests.campaigns.sim.plan import Fault, Plan, plan
-from tests.campaigns.sim.run import replay
-from tests.campaigns.sim.shrink import fails, kind, shrink
+from tests.sim import __main__ as runner
+from tests.sim.cover import EXPECTED
+from tests.sim.plan import Fault, Plan, plan
+from tests.sim.run import replay
+from tests.sim.shrink import fails, kind, shrink
 
 
 @pytest.fixture(scope="module")

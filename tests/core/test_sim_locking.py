@@ -6,9 +6,9 @@ from copy import copy
 
 import pytest
 
-from tests.campaigns.sim import history
-from tests.campaigns.sim.checks import Violation
-from tests.campaigns.sim.run import run
+from tests.sim import history
+from tests.sim.checks import Violation
+from tests.sim.run import run
 
 
 @pytest.fixture(scope="module")

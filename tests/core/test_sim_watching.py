@@ -7,10 +7,10 @@ from copy import deepcopy
 import pytest
 
 from dengine import Event
-from tests.campaigns.sim import history
-from tests.campaigns.sim.checks import Violation
-from tests.campaigns.sim.run import run
-from tests.campaigns.sim.watching import Changes, Program, fits
+from tests.sim import history
+from tests.sim.checks import Violation
+from tests.sim.run import run
+from tests.sim.watching import Changes, Program, fits
 
 
 @pytest.fixture(scope="module")

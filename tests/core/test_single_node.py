@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.campaigns.sim.nodes import PATH
 from tests.core.clusters import SECOND, wait_for, write
+from tests.sim.nodes import PATH
 
 MS = 1000
 

@@ -6,12 +6,12 @@ import sys
 
 import pytest
 
-import tests.campaigns.sim.store  # noqa: F401 - the child processes need it compiled
+import tests.sim.store  # noqa: F401 - the child processes need it compiled
 
 LEAKS = """
 import ctypes, gc, random
 from dengine._core.store.kv import KV
-from tests.campaigns.sim.store import blocks, bytes_used, check, limit_allocations, remove, store
+from tests.sim.store import blocks, bytes_used, check, limit_allocations, remove, store
 
 class Info(ctypes.Structure):
     # uordblks, bytes in use, is the eighth of ten
@@ -71,7 +71,7 @@ DROPPED = """
 import os
 from pathlib import Path
 from dengine._core.store.kv import KV
-from tests.campaigns.sim.store import blocks, store
+from tests.sim.store import blocks, store
 
 def resident():
     return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") >> 20
@@ -102,7 +102,7 @@ GROWING = """
 import os, random
 from pathlib import Path
 from dengine._core.store.kv import KV
-from tests.campaigns.sim.store import store
+from tests.sim.store import store
 
 def resident():
     return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") >> 20
@@ -130,7 +130,7 @@ def test_growing_values_cause_bounded_fragmentation() -> None:
 THRASHING = """
 from resource import RUSAGE_SELF, getrusage
 from dengine._core.store.kv import KV
-from tests.campaigns.sim.store import remove, store
+from tests.sim.store import remove, store
 
 kv, most = KV(), 0
 for n in range(200):                            # each round has a different arena fill level

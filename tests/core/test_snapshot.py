@@ -14,9 +14,6 @@ from dengine._core.base.crc import checksum
 from dengine._core.snapshot.file import snapshot_name, sort_names
 from dengine._core.store.kv import KV
 from dengine.errors import CorruptionError, FormatError, InvariantError, StorageError
-from tests.campaigns.sim.bench_snapshot import LIMITS, ReaderBench, WriterBench, entries, put
-from tests.campaigns.sim.disk import CALL_NAMES, Disk
-from tests.campaigns.sim.store import check, limit_allocations, lookup, remove, store
 from tests.core.small_snapshots import (
     FRAME_HEADER,
     NAME,
@@ -27,6 +24,9 @@ from tests.core.small_snapshots import (
     small,
     store_of,
 )
+from tests.sim.bench_snapshot import LIMITS, ReaderBench, WriterBench, entries, put
+from tests.sim.disk import CALL_NAMES, Disk
+from tests.sim.store import check, limit_allocations, lookup, remove, store
 from tests.store.resident_memory import resident_bytes
 
 ENGINE, MACHINE, FOOTER, ANSWERS, LZ4 = 1, 2, 3, 4, 1

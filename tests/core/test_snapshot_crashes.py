@@ -9,11 +9,11 @@ import pytest
 from dengine._core.node import control
 from dengine._core.snapshot.file import sort_names
 from dengine.errors import CorruptionError, InvariantError, StorageError
-from tests.campaigns.sim.bench_snapshot import WriterBench, remove_names
-from tests.campaigns.sim.cluster import Cluster
-from tests.campaigns.sim.disk import Disk
 from tests.core.clusters import SECOND, drop_past, followers, wait_for, write
 from tests.core.small_snapshots import FRAME_HEADER, NAME, NEW, PAGE, loaded, store_of
+from tests.sim.bench_snapshot import WriterBench, remove_names
+from tests.sim.cluster import Cluster
+from tests.sim.disk import Disk
 
 CALLS = ("open", "write", "sync", "drop", "size", "read", "rename", "sync_dir")
 STATE = store_of(4, 1000, 1200)[0]  # several frames

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from dengine.errors import InvariantError
-from tests.campaigns.sim.views import TermMap
+from tests.sim.views import TermMap
 
 
 def agreement(model: list[int], index: int, term: int) -> int:

@@ -5,8 +5,8 @@ import struct
 
 import pytest
 
-from tests.campaigns.sim import views
 from tests.core.transfers import MS, SECOND, SNAPSHOTS, converge, miss_large_values, received
+from tests.sim import views
 
 FETCH, PIECE = 14, 15
 PIECE_BYTES = 256 << 10

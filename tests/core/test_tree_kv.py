@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from dengine._core.store.kv import KV, Pin
-from tests.campaigns.sim.store import bytes_used, check, limit_allocations, lookup, remove, store
+from tests.sim.store import bytes_used, check, limit_allocations, lookup, remove, store
 
 FANOUT = 32
 BUCKET_KEYS = 384

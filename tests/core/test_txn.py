@@ -15,9 +15,9 @@ from dengine import Store
 from dengine._core.calls.writes import TxnResult, Write
 from dengine._core.store.txn_builder import build_txn, with_idempotency_key
 from dengine.errors import ConflictError, FormatError, InvariantError, RequestError, TooLargeError
-from tests.campaigns.sim.slices import Slices, put
-from tests.campaigns.sim.store import check
-from tests.campaigns.sim.views import decode_command
+from tests.sim.slices import Slices, put
+from tests.sim.store import check
+from tests.sim.views import decode_command
 
 MAX_KEY, MAX_VALUE = 4096, 16 << 20
 VALUE, VERSION, CREATED, CHANGED, LEASED, COUNT, NEWEST, OLDEST = range(8)

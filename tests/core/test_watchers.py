@@ -7,8 +7,8 @@ import random
 import pytest
 
 from dengine.errors import CompactedError
-from tests.campaigns.sim.watch_probe import WatchProbe, apply_put
 from tests.core.clusters import SECOND, converge, write
+from tests.sim.watch_probe import WatchProbe, apply_put
 
 MS = 1000
 

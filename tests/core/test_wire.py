@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dengine._core.base.crc import checksum
-from tests.campaigns.sim import views
+from tests.sim import views
 
 OK, PART, LENGTH, CRC, UNKNOWN = range(5)
 KINDS = range(1, 19)

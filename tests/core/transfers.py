@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import random
 
-from tests.campaigns.sim.nodes import PATH
 from tests.core.clusters import write
+from tests.sim.nodes import PATH
 
 MS, SECOND = 1000, 1_000_000
 SNAPSHOTS = f"{PATH}/snapshot"

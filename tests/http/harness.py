@@ -19,7 +19,7 @@ from dengine._server.http.admission import Admission
 from dengine._server.http.handler import Handler
 from dengine._server.http.routes import Routes
 from dengine._server.route_table import client_routes
-from tests.campaigns.sim.fake_driver import FakeDriver
+from tests.sim.fake_driver import FakeDriver
 
 TIMEOUT_S = 10  # a test that waits longer fails
 HOST = b"Host: x\r\n"

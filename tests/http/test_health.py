@@ -24,8 +24,8 @@ from dengine._server.http.metrics import BASE, COUNTERS, CURRENT, LATENCY
 from dengine._system.files import Files
 from dengine.config._schema import Access
 from dengine.errors import RequestError, StorageError
-from tests.campaigns.sim.fake_driver import FakeDriver
 from tests.http.harness import Client, Server, get, request, serving
+from tests.sim.fake_driver import FakeDriver
 from tests.support.cluster import free_ports
 
 

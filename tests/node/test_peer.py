@@ -17,8 +17,8 @@ from dengine import Engine
 from dengine._core.node.peer import Peer, decode_hello, encode_discovery
 from dengine._node.datadir import cluster_id
 from dengine.config import loads
-from tests.campaigns.sim import views
-from tests.campaigns.sim.cluster import Cluster
+from tests.sim import views
+from tests.sim.cluster import Cluster
 from tests.support.cluster import free_ports
 from tests.support.engines import until
 

@@ -35,7 +35,7 @@ COUNTED = """
 import os, sys
 from dengine._core.base.kernel import free_bytes
 from dengine._system.files import Files
-from tests.campaigns.sim.bench_log import discard
+from tests.sim.bench_log import discard
 
 volume, size = os.fsencode(sys.argv[1]), 8 << 20
 files = Files(sys.argv[1])

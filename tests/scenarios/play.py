@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any
 
 from dengine.errors import Error
-from tests.campaigns.sim import history
-from tests.campaigns.sim.stage import Stage
-from tests.campaigns.sim.views import (
+from tests.sim import history
+from tests.sim.stage import Stage
+from tests.sim.views import (
     build_frame,
     build_members,
     decode_command,

@@ -28,7 +28,7 @@ from dengine.errors import (
     OutOfMemoryError,
     TooLargeError,
 )
-from tests.campaigns.sim.store import limit_allocations, lookup
+from tests.sim.store import limit_allocations, lookup
 from tests.support.engines import others, run, three, until
 from tests.support.processes import WAIT_S, in_fork
 

@@ -14,10 +14,10 @@ from dengine.cli.fsck.findings import Severity
 from dengine.cli.fsck.scan import scan_directory
 from dengine.cli.fsck.verify import Verification
 from dengine.errors import FormatError, StorageError
-from tests.campaigns.sim.disk import Disk
 from tests.campaigns.torture.corrupt import PUTS, Bench, Damage, Table, torture, victims
 from tests.campaigns.torture.directories import CAPACITY, Victim, fill, loaded, small_store, victim
 from tests.campaigns.torture.start import PATH, names_of, reader_of, start
+from tests.sim.disk import Disk
 
 STEP = 1009  # a prime, so that every bit position and every part of a page is sampled
 

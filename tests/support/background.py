@@ -3,7 +3,7 @@
 from dengine import Engine, Store
 from dengine._core.node import control, status
 from dengine.cli.fsck.scan import scan_directory
-from tests.campaigns.sim.workers import are_idle
+from tests.sim.workers import are_idle
 from tests.support.cluster import eventually
 
 WAIT_S = 20.0

@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 from tests.campaigns.mutants import plant
-from tests.campaigns.sim.live import COUNTED
+from tests.sim.live import COUNTED
 
 ROOT = Path(__file__).resolve().parents[2]
 APART = ROOT / "build" / "faults" / "tree"
@@ -67,7 +67,7 @@ def copy_sources(tree: Path, bugs: bool = False) -> None:
 
 def copy_modules(tree: Path) -> None:
     """Copy the checkout's compiled modules to `tree`."""
-    for module in [*(ROOT / plant.CORE).rglob("*.so"), *ROOT.glob("tests/campaigns/*/*.so")]:
+    for module in [*(ROOT / plant.CORE).rglob("*.so"), *(ROOT / "tests").rglob("*.so")]:
         shutil.copy2(module, tree / module.relative_to(ROOT))
 
 

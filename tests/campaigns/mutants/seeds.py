@@ -5,7 +5,7 @@ import json
 import re
 import sys
 
-from tests.campaigns.sim.run import run
+from tests.sim.run import run
 
 CHECK = re.compile(r"invariant violated: [^;]*|AssertionError\(.*?['\"]\)")
 

@@ -21,7 +21,7 @@ import sys
 import time
 from pathlib import Path
 
-from tests.campaigns.sim.live import COUNTED
+from tests.sim.live import COUNTED
 from tests.support.builds import ROOT, build
 
 TREE = ROOT / "build" / "sanitize"

@@ -17,7 +17,7 @@ from dengine._core.store.kv cimport KV, Pin
 from dengine._core.store.tree cimport (Cursor, Node, item_drop, item_hold, tree_drop, tree_hold,
                                        tree_next, tree_seek)
 
-from tests.campaigns.sim.store import check
+from tests.sim.store import check
 
 cdef extern from "<pthread.h>" nogil:
     int pthread_create(pthread_t *, void *, void *(*)(void *) noexcept nogil, void *)

@@ -2,7 +2,7 @@
 from dengine._core.node.driver cimport Driver
 from dengine._core.raft.members cimport VOTER, VOTER_OLD, ConfigEntry, Members, members_decode
 from dengine._core.raft.raft cimport Raft
-from tests.campaigns.sim.nodes cimport SimNode
+from tests.sim.nodes cimport SimNode
 
 
 def observe(SimNode node not None):

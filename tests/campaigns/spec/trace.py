@@ -15,8 +15,8 @@ from contextlib import closing
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
-from tests.campaigns.sim.cluster import Cluster
 from tests.campaigns.spec import observe
+from tests.sim.cluster import Cluster
 
 SECOND = 1_000_000
 CANDIDATE, LEADER = 2, 3

@@ -28,9 +28,9 @@ from dengine.cli.fsck.findings import Severity
 from dengine.cli.fsck.verify import Verification
 from dengine.config import Strategy
 from dengine.errors import CorruptionError, FormatError, StorageError
-from tests.campaigns.sim.disk import Disk
 from tests.campaigns.torture.directories import CAPACITY, Victim, loaded, victim
 from tests.campaigns.torture.start import PATH, Started, names_of, reader_of, start
+from tests.sim.disk import Disk
 
 BLOCK = 512
 PUTS = 38  # two segments of 16 KiB, and the beginning of a third

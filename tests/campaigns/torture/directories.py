@@ -20,8 +20,8 @@ from dengine._core.node import status
 from dengine._node.datadir import Directory, Setup, setup_of
 from dengine.cli.fsck.scan import scan_directory
 from dengine.store import Store
-from tests.campaigns.sim.disk import Disk
 from tests.campaigns.torture.start import PATH, digests, records_of, start
+from tests.sim.disk import Disk
 from tests.support.background import drop_past, settle
 from tests.support.cluster import eventually
 

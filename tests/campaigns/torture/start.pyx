@@ -13,7 +13,7 @@ from dengine._core.store.kv cimport KV
 from dengine._core.store.results cimport Results
 from dengine._core.store.state cimport ReplicatedState
 from dengine._core.store.writes cimport Writes
-from tests.campaigns.sim.disk cimport Disk
+from tests.sim.disk cimport Disk
 
 PATH = "/node"                  # the data directory on the simulated disk
 

@@ -18,16 +18,16 @@ from typing import Any
 import tests.support.assertions  # noqa: F401
 from dengine._core.node import control, status
 from dengine.errors import StorageError
-from tests.campaigns.sim import history
-from tests.campaigns.sim.checks import Violation
-from tests.campaigns.sim.cluster import Cluster
-from tests.campaigns.sim.idle import IdlePeriod
-from tests.campaigns.sim.late import LateWrites
-from tests.campaigns.sim.locking import Lock
-from tests.campaigns.sim.machines import Machines
-from tests.campaigns.sim.neighbor import Neighbors
-from tests.campaigns.sim.plan import MS, Fault, Plan, neighbor_of, plan
-from tests.campaigns.sim.watching import Changes, Program
+from tests.sim import history
+from tests.sim.checks import Violation
+from tests.sim.cluster import Cluster
+from tests.sim.idle import IdlePeriod
+from tests.sim.late import LateWrites
+from tests.sim.locking import Lock
+from tests.sim.machines import Machines
+from tests.sim.neighbor import Neighbors
+from tests.sim.plan import MS, Fault, Plan, neighbor_of, plan
+from tests.sim.watching import Changes, Program
 
 SECOND = 1_000_000
 PAGE, SLOT = 4096, 96  # size of each of meta's two blocks, and bytes used in it

@@ -8,11 +8,11 @@ from dengine._core.base.fields cimport padded
 from dengine._core.disk.record cimport Record
 from dengine._core.raft.raft cimport Raft
 from dengine._core.raft.wire cimport Frame, frame_check
-from tests.campaigns.sim.cluster cimport Cluster
-from tests.campaigns.sim.disk_tracker cimport entry_of
-from tests.campaigns.sim.network cimport MemLink
-from tests.campaigns.sim.nodes cimport SimNode
-from tests.campaigns.sim.frame_text cimport describe
+from tests.sim.cluster cimport Cluster
+from tests.sim.disk_tracker cimport entry_of
+from tests.sim.network cimport MemLink
+from tests.sim.nodes cimport SimNode
+from tests.sim.frame_text cimport describe
 
 from dengine._core.node import status
 

@@ -14,9 +14,9 @@ from typing import Any
 from dengine._core.base.interfaces import Status
 from dengine._model.outcomes import OUTCOMES, Data, Outcome
 from dengine.errors import RequestError
-from tests.campaigns.sim.leases import FIRST_OWN
-from tests.campaigns.sim.views import client_session_of, decode_command, idempotency_of
 from tests.model import Model
+from tests.sim.leases import FIRST_OWN
+from tests.sim.views import client_session_of, decode_command, idempotency_of
 
 GET, PUT, DELETE, PUT_IF, DELETE_IF = range(5)
 OK, MISSING, CONFLICT, UNKNOWN = Status.OK, Status.MISSING, Status.CONFLICT, Status.UNKNOWN

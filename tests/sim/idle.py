@@ -13,9 +13,9 @@ from functools import partial
 from typing import Any
 
 from dengine._server.http.idempotency import safe_timeouts
-from tests.campaigns.sim.checks import Violation
-from tests.campaigns.sim.history import OK
-from tests.campaigns.sim.plan import MS, Plan
+from tests.sim.checks import Violation
+from tests.sim.history import OK
+from tests.sim.plan import MS, Plan
 
 DAY_MS = 86_400_000
 TTLS_MS = (100, 300, 1000, 2500, 8000, 25_000, 600_000, DAY_MS)

@@ -5,14 +5,14 @@ from libc.stdlib cimport calloc, free
 from libc.string cimport memcmp, memcpy, memset
 
 from dengine._core.base.interfaces cimport PAGE, Mapping, iovec
-from tests.campaigns.sim.memfs cimport (CALL_CLOSE, CALL_DROP, CALL_OPEN, CALL_READ, CALL_RENAME,
-                                        CALL_SIZE, CALL_SYNC, CALL_SYNC_DIR, CALL_UNLINK,
-                                        CALL_WRITE, CLEAN, DIRTY, FALSELY_CLEAN, FILES, HANDLES,
-                                        SECTOR, Fault, File, Name, State, arm, begin_sync,
-                                        call_error, change, clock_us, count_call, cut_power, dirty,
-                                        draw, ensure_name, file_at, finish_sync, in_memory,
-                                        is_in_directory, kill_process, mount_again, name_of,
-                                        new_file, next_fault, release, used_space)
+from tests.sim.memfs cimport (CALL_CLOSE, CALL_DROP, CALL_OPEN, CALL_READ, CALL_RENAME,
+                              CALL_SIZE, CALL_SYNC, CALL_SYNC_DIR, CALL_UNLINK,
+                              CALL_WRITE, CLEAN, DIRTY, FALSELY_CLEAN, FILES, HANDLES,
+                              SECTOR, Fault, File, Name, State, arm, begin_sync,
+                              call_error, change, clock_us, count_call, cut_power, dirty,
+                              draw, ensure_name, file_at, finish_sync, in_memory,
+                              is_in_directory, kill_process, mount_again, name_of,
+                              new_file, next_fault, release, used_space)
 
 cdef extern from "<fcntl.h>" nogil:
     int O_CREAT, O_EXCL, O_TRUNC

@@ -9,8 +9,8 @@ from dengine._core.snapshot.file cimport (SNAPSHOT_ENGINE, SNAPSHOT_SYNC, Snapsh
 from dengine._core.snapshot.items cimport SNAPSHOT_FRAME, SNAPSHOT_FRAME_MAX
 from dengine._core.store.kv cimport KV
 from dengine._core.store.tree cimport Cursor, tree_next, tree_seek
-from tests.campaigns.sim.disk cimport Disk
-from tests.campaigns.sim.leases cimport Table
+from tests.sim.disk cimport Disk
+from tests.sim.leases cimport Table
 
 LIMITS = {"key": MAX_KEY, "value": MAX_VALUE, "engine": SNAPSHOT_ENGINE, "frame": SNAPSHOT_FRAME,
           "frame_max": SNAPSHOT_FRAME_MAX, "sync": SNAPSHOT_SYNC}

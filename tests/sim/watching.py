@@ -14,9 +14,9 @@ from typing import Any
 
 from dengine import Event
 from dengine.errors import CompactedError
-from tests.campaigns.sim.checks import Violation
-from tests.campaigns.sim.history import Replay
-from tests.campaigns.sim.watch_probe import WatchProbe
+from tests.sim.checks import Violation
+from tests.sim.history import Replay
+from tests.sim.watch_probe import WatchProbe
 
 SLOWEST_US = 300_000  # mean polling interval of the slowest client
 DISCONNECT_CHANCE = 0.01  # probability that a poll finds the connection broken

@@ -7,8 +7,8 @@ import time
 from collections.abc import Callable
 from copy import deepcopy
 
-from tests.campaigns.sim.plan import Plan
-from tests.campaigns.sim.run import run
+from tests.sim.plan import Plan
+from tests.sim.run import run
 
 
 def kind(error: BaseException) -> str:

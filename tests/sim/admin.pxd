@@ -1,5 +1,5 @@
 # Adds operator actions and disk damage to the simulated cluster.
-from tests.campaigns.sim.network cimport Network
+from tests.sim.network cimport Network
 
 
 cdef class AdminCluster(Network):

@@ -10,8 +10,8 @@ import random
 
 from dengine._core.node import status
 from dengine._core.node.peer import Peer
-from tests.campaigns.sim.checks import Violation
-from tests.campaigns.sim.cluster import Cluster
+from tests.sim.checks import Violation
+from tests.sim.cluster import Cluster
 
 TURN_US = 5_000  # the clusters run in turns of this length, and exchange their frames in between
 DIAL_CHANCE = 0.3  # per turn

@@ -1,8 +1,8 @@
 """Simulate one cluster per seed: the production core on a simulated clock, network and disks.
 
-    python -m tests.campaigns.sim --seeds 1000 [--from 1] [--workers 2] [--minutes 10]
-    python -m tests.campaigns.sim --seed 42 [--trace]
-    python -m tests.campaigns.sim --plan FILE [--trace]
+    python -m tests.sim --seeds 1000 [--from 1] [--workers 2] [--minutes 10]
+    python -m tests.sim --seed 42 [--trace]
+    python -m tests.sim --plan FILE [--trace]
 
 Every 100th seed runs twice, and the digests of its events must be equal. plan.py derives a run from
 its seed. The exit status is 1 after a violation, and 2 if a campaign of at least 1,000 seeds missed
@@ -52,9 +52,9 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
-from tests.campaigns.sim.plan import Plan, plan
-from tests.campaigns.sim.run import replay, run, totals
-from tests.campaigns.sim.shrink import shrink
+from tests.sim.plan import Plan, plan
+from tests.sim.run import replay, run, totals
+from tests.sim.shrink import shrink
 
 REPEAT_EVERY = 100  # every nth seed runs twice
 MAX_FAILURES = 10  # a campaign stops after more failures than this
@@ -160,7 +160,7 @@ def report(done: dict[str, Any]) -> None:
 
 
 def never_met(done: dict[str, Any]) -> list[str]:
-    from tests.campaigns.sim.cover import EXPECTED
+    from tests.sim.cover import EXPECTED
 
     return [name for name in EXPECTED if not done["counts"].get(name)]
 
@@ -177,7 +177,7 @@ def failed(p: Plan, trace: bool) -> int:
         file.write_text(short.dumps() + "\n")
         print()
         replay(short) if trace else print(short)
-        print(f"\nto reproduce: python -m tests.campaigns.sim --plan {file} --trace")
+        print(f"\nto reproduce: python -m tests.sim --plan {file} --trace")
         return 1
     if trace:
         replay(p)
@@ -186,9 +186,7 @@ def failed(p: Plan, trace: bool) -> int:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(
-        "python -m tests.campaigns.sim", description=__doc__.split("\n")[0]
-    )
+    parser = argparse.ArgumentParser("python -m tests.sim", description=__doc__.split("\n")[0])
     parser.add_argument("--seeds", type=int, default=1000, help="number of seeds")
     parser.add_argument("--from", type=int, default=1, dest="first", help="first seed")
     parser.add_argument("--workers", type=int, default=len(os.sched_getaffinity(0)))
@@ -205,7 +203,7 @@ def main() -> int:
     report(done)
     if done["violations"]:
         seed = done["violations"][0]["seed"]
-        print(f"\nto shrink and trace it: python -m tests.campaigns.sim --seed {seed} --trace")
+        print(f"\nto shrink and trace it: python -m tests.sim --seed {seed} --trace")
         return 1
     missing = never_met(done) if done["seeds"] >= COVERAGE_SEEDS else []
     for name in missing:

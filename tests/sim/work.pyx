@@ -28,7 +28,7 @@ from dengine._core.store.state cimport ReplicatedState
 from dengine._core.store.tree cimport Cursor, tree_next, tree_seek
 from dengine._core.store.writes cimport Writes
 
-from tests.campaigns.sim.views import build_frame
+from tests.sim.views import build_frame
 
 cdef extern from *:
     """

@@ -10,9 +10,9 @@ import random
 from typing import Any
 
 from dengine._server.http.idempotency import TICK_MS, deadline_times, safe_timeouts
-from tests.campaigns.sim.checks import Violation
-from tests.campaigns.sim.history import OK
-from tests.campaigns.sim.plan import MS, Plan
+from tests.sim.checks import Violation
+from tests.sim.history import OK
+from tests.sim.plan import MS, Plan
 from tests.support.delays import HANDSHAKE_MS
 
 SECOND = 1000 * MS

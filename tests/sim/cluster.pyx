@@ -26,12 +26,12 @@ from dengine._core.store.kv cimport KV
 from dengine._core.store.leases cimport Leases
 from dengine._core.store.txn_codec cimport TIME_BYTES
 from dengine._core.store.txn_builder cimport with_idempotency_key
-from tests.campaigns.sim.disk_tracker cimport crc_of, entry_of, needs_switch
-from tests.campaigns.sim.events cimport EV_CLIENT
-from tests.campaigns.sim.leases cimport Table
-from tests.campaigns.sim.memfs cimport clock_us
-from tests.campaigns.sim.network cimport MemLink
-from tests.campaigns.sim.nodes cimport SimNode
+from tests.sim.disk_tracker cimport crc_of, entry_of, needs_switch
+from tests.sim.events cimport EV_CLIENT
+from tests.sim.leases cimport Table
+from tests.sim.memfs cimport clock_us
+from tests.sim.network cimport MemLink
+from tests.sim.nodes cimport SimNode
 
 import struct
 
@@ -39,9 +39,9 @@ from dengine._core.base.interfaces import Status
 from dengine._core.calls import writes
 from dengine._core.node.status import report
 from dengine._core.store.txn_builder import build_txn
-from tests.campaigns.sim.checks import Violation
-from tests.campaigns.sim.nodes import PATH
-from tests.campaigns.sim.views import encode_batch
+from tests.sim.checks import Violation
+from tests.sim.nodes import PATH
+from tests.sim.views import encode_batch
 
 WORDS = {each: each.name.lower().replace("_", " ") for each in Status if each < STATUSES}
 cdef enum:

@@ -1,6 +1,6 @@
 # A simulated disk: implements the interface Io on memfs.pxd, and lets tests inject faults.
 from dengine._core.base.interfaces cimport Io
-from tests.campaigns.sim.memfs cimport State
+from tests.sim.memfs cimport State
 
 
 cdef class Disk:

@@ -7,12 +7,12 @@ from libc.string cimport memcpy
 from dengine._core.node cimport inbound as frames
 from dengine._core.raft.wire cimport (FRAME_BYE, FRAME_HELLO, FRAME_OK, FRAME_PART, Hello, Outbox,
                                       REMOVED, frame_check, hello_decode)
-from tests.campaigns.sim.events cimport (EV_CLIENT, EV_CUT_TIMEOUT, EV_DATA, EV_DIAL, EV_DOWN,
-                                         EV_RESUME, Event)
-from tests.campaigns.sim.frame_text cimport describe
+from tests.sim.events cimport (EV_CLIENT, EV_CUT_TIMEOUT, EV_DATA, EV_DIAL, EV_DOWN,
+                               EV_RESUME, Event)
+from tests.sim.frame_text cimport describe
 
-from tests.campaigns.sim.checks import Violation
-from tests.campaigns.sim.nodes import ROLES
+from tests.sim.checks import Violation
+from tests.sim.nodes import ROLES
 
 CONNECT_US = 50_000             # mean time until a lost connection is tried again
 REFUSED_RETRY_US = 500_000      # the same, after it was refused

@@ -6,13 +6,13 @@ from dengine._core.node cimport inbound
 from dengine._core.node.core cimport Core
 from dengine._core.node.restore cimport recreate_meta
 from dengine._core.raft.wire cimport Hello
-from tests.campaigns.sim.disk cimport Disk
-from tests.campaigns.sim.nodes cimport SimNode
+from tests.sim.disk cimport Disk
+from tests.sim.nodes cimport SimNode
 
 from dengine._core.node import change, control, status
 from dengine.errors import RequestError, UnavailableError
 from dengine.cli.fsck.verify import Verification
-from tests.campaigns.sim.nodes import PATH
+from tests.sim.nodes import PATH
 from tests.campaigns.torture.start import names_of, reader_of
 
 META = PATH + "/meta"

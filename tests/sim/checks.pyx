@@ -15,11 +15,11 @@ from dengine._core.raft.quorum cimport all_have, quorum_has
 from dengine._core.raft.wire cimport (FRAME_DURABLE, FRAME_OK, FRAME_VOTE, FRAME_VOTED, Frame,
                                       frame_check, message_decode)
 from dengine._core.store.state cimport ReplicatedState
-from tests.campaigns.sim.disk_tracker cimport crc_of, entry_of, needs_switch
-from tests.campaigns.sim.leases cimport leases_digest
-from tests.campaigns.sim.maps cimport Map, Words, push
+from tests.sim.disk_tracker cimport crc_of, entry_of, needs_switch
+from tests.sim.leases cimport leases_digest
+from tests.sim.maps cimport Map, Words, push
 
-from tests.campaigns.sim.disk_tracker import Violation
+from tests.sim.disk_tracker import Violation
 
 cdef enum:
     # An acknowledgement may come this long after the clock reading that allowed it.

@@ -11,7 +11,7 @@ from dengine._core.store.results cimport Results
 from dengine._core.store.state cimport ReplicatedState, change_one
 from dengine._core.store.tree cimport Cursor, tree_next, tree_seek
 from dengine._core.store.writes cimport Writes
-from tests.campaigns.sim.leases cimport Table
+from tests.sim.leases cimport Table
 
 cdef enum:
     SWITCH = 5                  # kind of the version switch entry that enables leases

@@ -9,8 +9,8 @@ from dengine._core.disk.preallocation cimport Segment
 from dengine._core.disk.segments cimport offset_of
 from dengine._core.raft.quorum cimport quorum_has
 from dengine._core.store.command cimport BATCH, REGISTER, Command, command_decode
-from tests.campaigns.sim.maps cimport Map, push
-from tests.campaigns.sim.memfs cimport File, Name, State, file_at, file_named, name_of
+from tests.sim.maps cimport Map, push
+from tests.sim.memfs cimport File, Name, State, file_at, file_named, name_of
 
 cdef enum:
     META_CRC_FROM = 16

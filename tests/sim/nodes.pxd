@@ -6,9 +6,9 @@ from libc.stdint cimport uint8_t, uint64_t
 
 from dengine._core.base.interfaces cimport Work
 from dengine._core.node.driver cimport Driver
-from tests.campaigns.sim.checks cimport Checks
-from tests.campaigns.sim.disk cimport Disk
-from tests.campaigns.sim.events cimport Event, Events
+from tests.sim.checks cimport Checks
+from tests.sim.disk cimport Disk
+from tests.sim.events cimport Event, Events
 
 
 cdef class SimNode:

@@ -5,7 +5,7 @@ cimport dengine._core.store.tree as tree
 from dengine._core.base.interfaces cimport Item
 from dengine._core.store.kv cimport BUCKET_KEYS, BUCKET_SLOTS, KV, Bucket, value_of
 from dengine._core.store.tree cimport FANOUT, Cursor, Node, tree_next, tree_seek
-from tests.campaigns.sim.leases cimport node_bytes
+from tests.sim.leases cimport node_bytes
 
 
 def store(KV kv not None, bytes key not None, bytes value not None) -> int:

@@ -7,7 +7,7 @@ from libc.stdint cimport int64_t, uint8_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS, Io, Item, Link, Waiter, iovec
 from dengine._core.raft.wire cimport Frame
-from tests.campaigns.sim.nodes cimport Nodes, SimNode
+from tests.sim.nodes cimport Nodes, SimNode
 
 cdef enum:
     FRAMES = 19                 # kinds of frames

@@ -8,16 +8,16 @@ from dengine._core.disk.worker cimport JOBS, Ring
 from dengine._core.node.open cimport open_with
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.store.versions cimport FIRST_VERSION
-from tests.campaigns.sim.disk cimport Disk
-from tests.campaigns.sim.events cimport (EV_ALLOCATE, EV_BACKGROUND, EV_DELAYED_SYNC, EV_RESUME,
-                                         EV_STEP, EV_SYNC, EV_TICK, EV_WORK)
-from tests.campaigns.sim.memfs cimport (CALL_SYNC, CALL_SYNC_DIR, CALL_WRITE, arm, clock_us,
-                                        cut_power, finish_sync, kill_process, mount_again)
+from tests.sim.disk cimport Disk
+from tests.sim.events cimport (EV_ALLOCATE, EV_BACKGROUND, EV_DELAYED_SYNC, EV_RESUME,
+                               EV_STEP, EV_SYNC, EV_TICK, EV_WORK)
+from tests.sim.memfs cimport (CALL_SYNC, CALL_SYNC_DIR, CALL_WRITE, arm, clock_us,
+                              cut_power, finish_sync, kill_process, mount_again)
 
 from dengine._core.node import control
 from dengine.errors import CorruptionError, Error, RemovedError, StorageError
 from dengine._node.datadir import Setup
-from tests.campaigns.sim.checks import Violation
+from tests.sim.checks import Violation
 
 CAPACITY = 4 << 20              # maximum file size
 STALL_US = 50_000               # polling interval of a stalled disk

@@ -18,9 +18,9 @@ from dengine._api.locks import Name
 from dengine._core.base.interfaces import Status
 from dengine._embedded.read_view import PinReader
 from dengine.errors import CompactedError, LeaseLostError
-from tests.campaigns.sim.checks import Violation
-from tests.campaigns.sim.history import CONFLICT, MISSING, OK, Replay
-from tests.campaigns.sim.watch_probe import WatchProbe
+from tests.sim.checks import Violation
+from tests.sim.history import CONFLICT, MISSING, OK, Replay
+from tests.sim.watch_probe import WatchProbe
 
 MS = 1000
 MARGIN = 0.8  # fraction of the TTL after which a lease counts as lost

@@ -3,7 +3,7 @@ from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport STATUSES, Item, Waiter
 from dengine._core.node.driver cimport Driver
-from tests.campaigns.sim.admin cimport AdminCluster
+from tests.sim.admin cimport AdminCluster
 
 
 cdef class Client(Waiter):

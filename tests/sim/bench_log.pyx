@@ -22,7 +22,7 @@ from dengine._core.disk.recovery cimport Base, RecoveredLog, recover
 from dengine._core.disk.segments cimport Segments
 from dengine._core.disk.worker cimport Worker
 from dengine._core.raft.terms cimport Terms
-from tests.campaigns.sim.disk cimport Disk
+from tests.sim.disk cimport Disk
 
 from dengine.errors import CorruptionError
 

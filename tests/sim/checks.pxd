@@ -6,8 +6,8 @@ from dengine._core.base.interfaces cimport MAX_MEMBERS
 from dengine._core.node.driver cimport Driver
 from dengine._core.raft.members cimport Members
 from dengine._core.raft.quorum cimport Config
-from tests.campaigns.sim.disk_tracker cimport DiskTracker
-from tests.campaigns.sim.maps cimport Map, Words
+from tests.sim.disk_tracker cimport DiskTracker
+from tests.sim.maps cimport Map, Words
 
 
 cdef class Checks(DiskTracker):

@@ -19,8 +19,8 @@ from dengine._core.calls.machine_loop import CommandContext
 from dengine._core.calls.machines import attach_runner, build_command, get_machine_log
 from dengine._machines.runner import Runner
 from dengine._machines.versions import key_of
-from tests.campaigns.sim.checks import Violation
-from tests.campaigns.sim.history import OK, UNKNOWN, Replay
+from tests.sim.checks import Violation
+from tests.sim.history import OK, UNKNOWN, Replay
 
 log = logging.getLogger("dengine.machines")
 MS = 1000

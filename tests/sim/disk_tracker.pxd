@@ -9,8 +9,8 @@ from dengine._core.disk.record cimport Record
 from dengine._core.node.driver cimport Driver
 from dengine._core.raft.members cimport Members
 from dengine._core.raft.quorum cimport Config
-from tests.campaigns.sim.maps cimport Map, Words
-from tests.campaigns.sim.memfs cimport State
+from tests.sim.maps cimport Map, Words
+from tests.sim.memfs cimport State
 
 
 cdef enum:
