@@ -8,7 +8,8 @@ from dengine._core.store.command cimport TOKEN, Command, command_decode, encode_
 from dengine._core.store.tokens cimport CREATE, REPLACE, SWAP, TOKEN_DIGEST, digest_of
 
 
-def create(LocalEngine engine not None, bytes name not None, bytes record not None, *, timeout=None):
+def create(LocalEngine engine not None, bytes name not None, bytes record not None, *,
+           timeout=None):
     """Create a token. Resolves to 0, or to CONFLICT if a different token has this name."""
     return change(engine, CREATE, name, record, timeout)
 
