@@ -26,7 +26,10 @@ WORKLOADS = {"256 B": (256, 0), "256 B, 5% puts": (256, 1), "4 kB": (4000, 0)}
 WORKLOADS["100 kB"] = 100_000, 0
 STEP, DRAWN = 20, 400_000
 MEMORY_BYTES = 5 * 10**6  # the goal
-WORKER = "import sys; from benchmarks.local.readers import work; work(sys.argv[1], *map(int, sys.argv[2:]))"
+WORKER = (
+    "import sys; from benchmarks.local.readers import work; "
+    "work(sys.argv[1], *map(int, sys.argv[2:]))"
+)
 Process = subprocess.Popen[str]
 
 

@@ -17,7 +17,14 @@ from dengine._core.http.body import Post
 from dengine._core.http.response import Problem
 from dengine._server.http import ranges, txn, watch
 from dengine._server.http.admission import ANY_TOKEN, BY_OPERATION, PUBLIC, Admission, Rule
-from dengine._server.http.handler import Handler, Request, Response, not_allowed, with_problems
+from dengine._server.http.handler import (
+    LINES,
+    Handler,
+    Request,
+    Response,
+    not_allowed,
+    with_problems,
+)
 from dengine._server.http.leases import LeaseInfo, LeasePage, Leases, Renewal, Revocation
 from dengine._server.http.locks import Holder, Locks, QueuePosition, Waiter
 from dengine._server.http.machines import Machines
@@ -134,7 +141,7 @@ CLIENT_ROUTES = {
                 next_base64=TEXT,
                 count=NUMBER,
             ),
-            ranges.LINES: TEXT,
+            LINES: TEXT,
         },
         ranges.PARAMETERS,
         needs=READ,

@@ -1,9 +1,10 @@
 """Compare the gateway with a real etcd on any number of random requests.
 
     python -m tests.campaigns.etcd_differences --operations 100000
-    python -m tests.campaigns.etcd_differences --from 17 --operations 1 --shrink     minimize one seed
-    python -m tests.campaigns.etcd_differences --grpc                                gRPC instead of JSON
-    python -m tests.campaigns.etcd_differences --itself                              etcd against etcd
+
+    --from 17 --operations 1 --shrink     minimize one seed
+    --grpc                                gRPC instead of JSON
+    --itself                              etcd against etcd
 
 The requests are divided into runs. Each run has its own seed, starts with two empty stores and ends
 with a round of watches. The campaign stops at the first difference and exits with status 1.

@@ -284,8 +284,7 @@ class Calls:
 
     # -------------------------------------------------------------------------------- the cluster
     def do_role(self, _: Call) -> tuple[int, bool]:
-        _, leader = node_api.leadership(self.engine)
-        return leader, self.node.is_primary()
+        return node_api.leadership(self.engine)[1], self.node.is_primary()
 
     def do_status(self, _: Call) -> CoreStatus:
         return status.report(self.node.driver)
