@@ -61,7 +61,7 @@ def groups(monkeypatch):
 
     @contextmanager
     def client_in(world, hosts):
-        for module in ("_async", "_groups"):
+        for module in ("_tasks", "_groups"):
             monkeypatch.setattr(f"dengine.client.{module}.monotonic", world.now)
         client = world.client_of(AsyncClient, [f"{host}:{PORT}" for host in hosts])
         with closing(asyncio.SelectorEventLoop(Selector(world))) as loop:

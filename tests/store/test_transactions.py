@@ -164,9 +164,9 @@ def test_transact_reruns_only_after_a_failed_comparison() -> None:
         def entry(self, key):
             return key, b"v", 3
 
-    def commit(compare: list[dict[str, Any]], then: list[dict[str, Any]]) -> bool:
-        assert compare == [{"key": b"a", "revision": 3}]
-        assert then == [{"put": {"key": b"b", "value": b"v"}}]
+    def commit(compare: list[Any], then: list[Any]) -> bool:
+        assert compare == [(b"a", 3)]
+        assert then == [(b"b", b"v")]
         if isinstance(outcome := results.pop(0), Exception):
             raise outcome
         return bool(outcome)
