@@ -96,8 +96,11 @@ class BaseClient:
     def _steps(self, request: Request[T], timeout: float, results: list[T]) -> Steps[None]:
         if request.fallback is not None:
             return self._with_fallback(request, request.fallback, timeout, results)
-        if request.json_body is not None and not self._deadlines.limits.packed:
-            request.use_json()
+        if request.json_body is not None:
+            # If a repeat in JSON were refused for its size, that would hide an earlier success.
+            limits = self._deadlines.limits
+            if not limits.packed or request.json_bytes > limits.body_bytes:
+                request.use_json()
         endpoints = self._leader.before(request)
         if request.method != "GET" and needs_deadline(request):
             return self._deadlines.write(self._attempts, endpoints, request, timeout, results)

@@ -10,6 +10,9 @@ import pytest
 
 import dengine
 from dengine._model.names import MSGPACK
+from dengine.client._commands import txn
+from dengine.client._commands.batch import DEFAULTS, Changes
+from tests.support.cluster import request
 
 
 @contextmanager
@@ -85,3 +88,32 @@ def test_write_whose_response_was_lost_is_applied_once(node_port):
         db.transact(lambda t: t.add("older/once"))
         assert db.get("older/once") == b"1"
     assert types == [MSGPACK, MSGPACK, "json"]
+
+
+def test_write_whose_json_is_too_large_is_never_sent_packed(node_port):
+    """A node could apply it, and the refusal of its repeat would say that nothing was changed."""
+    with (
+        older_node(node_port, says_so=False) as (address, types),
+        dengine.Client(address, timeout=20) as db,
+    ):
+        body_bytes = request(node_port, "GET", "/limits").json["body_bytes"]
+        rows = {f"older/large/{n}": b"\xff" * (body_bytes // 5) for n in range(4)}
+        with pytest.raises(dengine.errors.TooLargeError):
+            db.transact(lambda t: t.update(rows))
+    assert types == ["json"]
+
+
+def test_json_loses_its_label_whatever_headers_follow():
+    write = txn.packed((), [(b"a", b"1")], ())
+    write.headers += "traceparent: 00-1\r\n"  # as tracing adds it
+    write.use_json()
+    assert MSGPACK.encode() not in write.encode("host")
+    assert json.loads(write.body)["then"] == [{"put": {"key": "a", "value": "1"}}]
+
+
+@pytest.mark.parametrize(("count", "size"), [(10_000, 0), (10_000, 70), (5000, 256), (20, 70_000)])
+def test_full_batches_of_update_stay_packed(count, size):
+    batch = Changes(None, None, None, None, None)
+    changes = [(b"\xff%d" % n, b"\xff" * size) for n in range(count)]
+    write = txn.packed((), changes[: batch._add_quickly(changes)], ())
+    assert len(write.json_body()) <= write.json_bytes <= DEFAULTS.body_bytes

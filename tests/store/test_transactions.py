@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+import dengine
 from dengine import Client, Engine, Store, Transaction
 from dengine._api import deletions
 from dengine._api.transact import Retries, _sync
@@ -341,3 +342,14 @@ def test_error_states_its_place_and_effect_once(memory: Store, branches: Any, me
     with pytest.raises(RequestError) as raised:
         memory.txn(**branches)
     assert str(raised.value) == f"in {message}; nothing was changed"
+
+
+def test_watchers_get_the_writes_of_transact_in_their_order(tmp_path) -> None:
+    def write(t: Transaction) -> None:
+        t.put("c", "1", ttl=60)
+        t["a"] = "2"
+        t.put("b", "3", ttl=60)
+
+    with dengine.open(tmp_path) as db, db.watch(prefix="", timeout=20) as watch:
+        db.transact(write)
+        assert [change.key for change in next(watch).changes] == [b"c", b"a", b"b"]

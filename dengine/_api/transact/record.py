@@ -301,9 +301,9 @@ class Record:
             for prefix, start, end in self.cleared
         ]
         amendments = [each for operations in self.amendments.values() for each in operations]
-        with_options = {each["put"]["key"] for each in amendments if "put" in each}
-        changes = [each for each in self.writes.items() if each[0] not in with_options]
-        return [*deletions, *changes, *amendments]
+        with_options = {each["put"]["key"]: each for each in amendments if "put" in each}
+        changes = [with_options.get(key) or (key, value) for key, value in self.writes.items()]
+        return [*deletions, *changes, *(each for each in amendments if "put" not in each)]
 
     def reword(self, error: RequestError) -> None:
         """Make an error of the commit speak of reads and writes, and not of `txn`'s lists."""

@@ -60,6 +60,7 @@ class Request(Generic[T]):
     # Makes the JSON of a body that is in MessagePack. It is the same write, so one Idempotency-Key
     # and one deadline serve for both.
     json_body: Callable[[], bytes] | None = None
+    json_bytes = 0  # how long that JSON may be
 
     def __init__(
         self,
@@ -94,7 +95,7 @@ class Request(Generic[T]):
         """Make later attempts in JSON, which nodes of release 0.10 require."""
         if self.json_body is not None:
             self.body, self.json_body = self.json_body(), None
-            self.headers = self.headers.removesuffix(PACKED)
+            self.headers = self.headers.replace(PACKED, "")
 
     def encode(self, host: str, headers: str = "") -> bytes:
         """Return the bytes to send to `host`, with extra `headers` that each end in CRLF."""

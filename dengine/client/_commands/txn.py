@@ -46,6 +46,7 @@ READS = {"get", "entry", "items", "keys", "count", "txn"}  # the last if its bra
 SUCCEEDED = re.compile(
     rb'\{"succeeded":true,"revision":(?P<revision>[0-9]+),"number":(?P<number>-?[0-9]+),'
 )
+NAMES_BYTES = 43  # that JSON needs for a pair, beyond the base64 of its MessagePack
 LONG_VALUE_BYTES = 4096  # longer values may be more compact in base64; keys are never longer
 
 
@@ -103,6 +104,8 @@ def packed(
         made.body = messages().pack({"compare": compare, "then": then, "otherwise": otherwise})
     except (AttributeError, TypeError, ValueError, OverflowError):  # JSON gets the usual error
         made.use_json()
+    count = len(compare) + len(then) + len(otherwise)
+    made.json_bytes = len(made.body) * 4 // 3 + count * NAMES_BYTES
     return made
 
 
