@@ -349,6 +349,9 @@ def test_proxy_keeps_working_while_all_nodes_refuse(
     def all_are_refused_by_nodes() -> bool:
         return all(map(is_refused_by_a_node, ("/kv/a", "/txn") * 6))
 
+    def all_are_served() -> bool:
+        return {get(front, "a").status for _ in range(12)} == {200}
+
     with proxy(name, fakes.ports, tmp_path) as front:
         for node in fakes.nodes:
             node.status, node.up = 503, {"/health"}
@@ -359,7 +362,10 @@ def test_proxy_keeps_working_while_all_nodes_refuse(
         else:
             assert all_are_refused_by_nodes()
         fakes.nodes[2].status = 200
-        assert {get(front, "a").status for _ in range(12)} == {200}
+        if name == "haproxy":  # while its checks have failed for only some, it tries only the rest
+            eventually("HAProxy tries every node", all_are_served, 5.0)
+        else:
+            assert all_are_served()
 
 
 @proxies
