@@ -178,7 +178,8 @@ def without(field, has_values=None):
         return [
             each
             for each, kind in zip(found, kinds, strict=False)
-            if field not in each or has_values not in (None, kind)
+            if field not in (["revision"] if isinstance(each, tuple) else each)
+            or has_values not in (None, kind)
         ]
 
     return "compare", compare

@@ -147,7 +147,7 @@ def read(store, memory, rng):
     if kind == 1:
         return store._get_many(rng.choices(KEYS, k=40), "linearizable", None)
     of = key[: rng.choice([0, 2, 5, 84])], rng.choice([b"", key]), b"", rng.choice([None, 10])
-    of = (*of, rng.random() < 0.5)
+    of = (*of, rng.random() < 0.5, rng.random() < 0.5)  # reverse and skip_locks
     part = rng.randrange(4)
     if kind == 2:
         rows = store._direct_range(of, part, None, None)
@@ -168,7 +168,7 @@ def fuzz(rounds, seed):
     node.map(heap)
     assert None not in store._get_many(KEYS, "linearizable", None)
     tree = SERIAL, int(memory.table[TREE]), SIZE
-    assert store._direct_page(tree, (b"", b"", b"", None, False), 0, 9, 999)[0] == KEYS[:9]
+    assert store._direct_page(tree, (b"", b"", b"", None, False, False), 0, 9, 999)[0] == KEYS[:9]
     add_guard_pages()
     active, outcomes = FORK.Semaphore(0), Counter()
     other = FORK.Process(target=keep_changing, args=(memory, seed, active), daemon=True)

@@ -12,23 +12,25 @@ pytestmark = pytest.mark.long
 
 
 def test_short_campaign(strategy):
-    output = succeeds("campaign", "--faults", 8, "--strategy", strategy)
+    output = succeeds("campaigns.shared_store", "--faults", 8, "--strategy", strategy)
     assert re.search(rb"^snapshots +[1-9]", output, re.MULTILINE)
 
 
 @pytest.mark.parametrize(
-    "arguments", [("readers", "--faults", 12), ("readers", "--faults", 6, "--cluster")], ids=len
+    "arguments",
+    [("shared.readers", "--faults", 12), ("shared.readers", "--faults", 6, "--cluster")],
+    ids=len,
 )
 def test_readers_see_whole_batches(arguments):
     succeeds(*arguments)
 
 
 def test_reader_survives_any_memory():
-    succeeds("fuzzer", "--rounds", 300)
+    succeeds("shared.fuzzer", "--rounds", 300)
 
 
 def succeeds(name, *arguments):
-    process = child(f"import sys, tests.shared.{name} as it; sys.exit(it.main())", *arguments)
+    process = child(f"import sys, tests.{name} as it; sys.exit(it.main())", *arguments)
     output, errors = process.communicate()  # all of its waits are limited
     assert process.returncode == 0, (output, errors.decode())
     return output
