@@ -139,12 +139,14 @@ def test_state_machine_agrees_through_an_upgrade_and_a_rollback_under_load(tmp_p
     """The padding makes the nodes compare their states at each stage.
 
     Nodes 1 and 2 have a declared edit, and node 3 the original. Node 2 replays after a kill.
+    Only so many commands are padded, or a slow restart would make the log, and so the next restart,
+    longer still.
     """
 
     def buy(client):
         number = next(numbers)
         try:
-            client.machine("tickets").buy({"number": number}, "x" * 200_000)
+            client.machine("tickets").buy({"number": number}, padding.pop() if padding else "")
             sold.append(number)
         except Refused as error:
             assert "sold out" in str(error) or "was refused" in str(error)  # noqa: PT017
@@ -165,11 +167,13 @@ def test_state_machine_agrees_through_an_upgrade_and_a_rollback_under_load(tmp_p
 
     def under_load(action):
         done.clear()
+        padding[:] = ["x" * 200_000] * 20
         with ThreadPoolExecutor(1) as pool:
             load = pool.submit(keep_buying)
             try:
                 action()
-                goal = len(sold) + 70
+                padding.extend(["x" * 200_000] * 110)
+                goal = len(sold) + 75
                 eventually("it makes progress", lambda: len(sold) > goal or load.done(), 60)
             finally:
                 done.set()
@@ -187,7 +191,7 @@ def test_state_machine_agrees_through_an_upgrade_and_a_rollback_under_load(tmp_p
     for node, source in zip(cluster.nodes.values(), [declared_edit()] * 2 + [TICKETS], strict=True):
         (node.directory / "app.py").write_text(source)
     addresses = [f"127.0.0.1:{node.http}" for node in cluster.nodes.values()]
-    numbers, sold, done = itertools.count(), [], threading.Event()
+    numbers, sold, padding, done = itertools.count(), [], [], threading.Event()
     with cluster:
         for tree, nodes in itertools.product((THIS, OLD), ([1], [2, 3])):
             found = under_load(partial(restart_as, tree, *nodes))

@@ -45,6 +45,9 @@ class NeedsNode(Exception):
 
 
 class NoNode(Pool):
+    def reopen(self):
+        return False
+
     def closed_error(self):
         return NeedsNode()
 
