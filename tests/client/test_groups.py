@@ -85,9 +85,9 @@ def test_large_value_ends_grouping_for_a_while(node):
             for groups in (1, 0):
                 assert await client.read(["large"] * 20) == [large] * 20
                 assert client.groups() == groups
-            for is_grouped in (False, True):
+            for groups in (0, 4, 1):  # the first ones are small, as if the values were still large
                 assert await client.read() == KEYS
-                assert bool(client.groups()) == is_grouped
+                assert client.groups() == groups
 
     run(main())
 

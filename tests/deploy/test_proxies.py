@@ -43,6 +43,7 @@ class FakeNode:
         self.seen: list[str] = []
         self.keys: list[str] = []
         self.accepted = 0  # on the client port
+        self.not_ready = 0  # the checks of /ready that have failed
         self.listeners: list[socket.socket] = []
         self.open: dict[socket.socket, asyncio.Task[None]] = {}
 
@@ -51,7 +52,9 @@ class FakeNode:
         return 0 if self.drop else self.status
 
     def _health(self, line: str) -> int:
-        return 200 if line.split()[1] in self.up else 503
+        path = line.split()[1]
+        self.not_ready += path == "/ready" and path not in self.up
+        return 200 if path in self.up else 503
 
     async def start(self) -> None:
         loop = asyncio.get_running_loop()
@@ -349,8 +352,9 @@ def test_proxy_keeps_working_while_all_nodes_refuse(
     def all_are_refused_by_nodes() -> bool:
         return all(map(is_refused_by_a_node, ("/kv/a", "/txn") * 6))
 
-    def all_are_served() -> bool:
-        return {get(front, "a").status for _ in range(12)} == {200}
+    def checks_have_failed() -> bool:
+        """Two backends check /ready, and each has handled a failure once it checks again."""
+        return all(node.not_ready > 4 for node in fakes.nodes[dead:])
 
     with proxy(name, fakes.ports, tmp_path) as front:
         for node in fakes.nodes:
@@ -361,11 +365,10 @@ def test_proxy_keeps_working_while_all_nodes_refuse(
             eventually("HAProxy avoids the dead nodes", all_are_refused_by_nodes, 5.0)
         else:
             assert all_are_refused_by_nodes()
-        fakes.nodes[2].status = 200
         if name == "haproxy":  # while its checks have failed for only some, it tries only the rest
-            eventually("HAProxy tries every node", all_are_served, 5.0)
-        else:
-            assert all_are_served()
+            eventually("HAProxy has checked every node", checks_have_failed, 5.0)
+        fakes.nodes[2].status = 200
+        assert {get(front, "a").status for _ in range(12)} == {200}
 
 
 @proxies
