@@ -13,12 +13,11 @@ Each flavour is built incrementally in build/<flavour>. `python setup.py build_e
 it into the source tree, so the flavour built last is the one that is imported. The generated C is
 in build/c, or in build/c-debug for the debug flavour.
 
-A wheel is never built incrementally. It takes the modules of the checkout's first build if their
-sources and tools are still the same, and otherwise compiles everything.
+A wheel is never built incrementally, since file times can hide a change. ccache and Cython's cache
+(CYTHON_CACHE_DIR) go by content, and make its build quick.
 """
 
 import gc
-import hashlib
 import os
 import re
 import runpy
@@ -33,7 +32,6 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
-import Cython
 from Cython.Build import cythonize
 from setuptools import Extension, setup
 from setuptools.command.build import build
@@ -113,7 +111,6 @@ MODULES = os.environ.get("DENGINE_MODULES", "*/*").split()
 BUILD = Path("build", FLAVOUR)
 TRANSLATED = Path("build", "c-debug" if DEBUG else "c")
 OBJECTS = BUILD / "temp" / sysconfig.get_config_var("SOABI")  # each Python needs its own
-FINGERPRINT = BUILD / "fingerprint"  # the digests of the inputs and modules of a clean build
 JOB_BYTES = 250 << 20  # the peak memory of Cython or the compiler on the largest module
 MODULES_PER_WORKER = 12  # Cython keeps about 11 MB for each module that a process has translated
 
@@ -280,31 +277,6 @@ def require_compiler() -> None:
     sys.exit(f"\ndengine cannot be built here, {missing}. Nothing was installed.\n{TO_INSTALL}\n")
 
 
-def digest(files: list[Path], *settings: object) -> str:
-    contents = {str(file): hashlib.sha256(file.read_bytes()).digest() for file in sorted(files)}
-    return hashlib.sha256(repr((contents, settings)).encode()).hexdigest()
-
-
-def digest_of_inputs() -> str:
-    """Return a digest of the sources, tools and options that determine the core's modules."""
-    sources = [file for kind in ("pyx", "pxd", "h") for file in Path("dengine").rglob(f"*.{kind}")]
-    variables = ("CC", "CFLAGS", "CPPFLAGS", "LDFLAGS", "LDSHARED", "ARCHFLAGS")
-    return digest(
-        [Path("setup.py"), *sources],
-        MODULES,
-        has_nghttp2(),
-        sys.version,
-        sysconfig.get_config_var("EXT_SUFFIX"),
-        Cython.__version__,
-        subprocess.run([*compiler(), "--version"], capture_output=True).stdout,
-        [os.environ.get(name) for name in variables],
-    )
-
-
-def fingerprint(inputs: str) -> str:
-    return digest([*(BUILD / "lib/dengine").rglob("*.so")], inputs)
-
-
 class BuildIfPossible(build):
     """Checks for a compiler first, so that pip shows the reason and no other output."""
 
@@ -323,18 +295,11 @@ class BuildInParallel(build_ext):
         require_compiler()
         if not has_nghttp2():
             print("building without gRPC, because libnghttp2-dev is not installed", file=sys.stderr)
-        inputs = digest_of_inputs()
-        is_clean = not TRANSLATED.exists() and not (BUILD / "lib").exists()
         if self.inplace:
             self.build_lib, self.build_temp = str(BUILD / "lib"), str(OBJECTS)
-            self.translate_and_compile(TRANSLATED)
-            if is_clean and inputs == digest_of_inputs():  # later builds rely on file times
-                FINGERPRINT.write_text(fingerprint(inputs))
-        elif FINGERPRINT.exists() and FINGERPRINT.read_text() == fingerprint(inputs):
-            print(f"reusing the modules in {BUILD / 'lib'}", file=sys.stderr)
-            self.copy_tree(str(BUILD / "lib/dengine"), str(Path(self.build_lib, "dengine")))
-        else:
-            self.translate_and_compile(TRANSLATED if is_clean else BUILD / "wheel/c")
+        # A wheel's C files get the usual path if it is free, since ccache goes by the path too.
+        is_usual = self.inplace or not TRANSLATED.exists()
+        self.translate_and_compile(TRANSLATED if is_usual else BUILD / "wheel/c")
 
     def translate_and_compile(self, c_directory: Path) -> None:
         self.drop_stale()

@@ -1,4 +1,4 @@
-"""setup.py reuses a build only if it is current, and starts as many jobs as the memory allows."""
+"""setup.py builds nothing outdated, and starts as many jobs as the memory allows."""
 
 import os
 import shutil
@@ -56,17 +56,17 @@ def checkout(built, tmp_path):
 
 
 def install(checkout, **environment):
-    """Build a wheel. Return whether it reused the modules, and the number that it prints."""
-    output = python(checkout, "setup.py", "bdist_wheel", **environment)
+    """Build a wheel. Return the number that its module prints."""
+    python(checkout, "setup.py", "bdist_wheel", **environment)
     with zipfile.ZipFile(next(checkout.glob("dist/*.whl"))) as wheel:
         wheel.extractall(checkout.parent)
     number = python(checkout.parent, "-S", "-c", "import dengine._core.base.number")
-    return "reusing the modules" in output, int(number)
+    return int(number)
 
 
-def test_wheel_reuses_the_build_until_the_options_change(checkout):
-    assert install(checkout) == (True, 1)
-    assert install(checkout, CFLAGS="-DNUMBER=2") == (False, 2)
+def test_wheel_has_a_change_of_the_compilers_options(checkout):
+    assert install(checkout) == 1
+    assert install(checkout, CFLAGS="-DNUMBER=2") == 2
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,7 @@ def test_wheel_has_a_change_that_file_times_hide(checkout, name, text):
     source.write_text(text)
     os.utime(source, (1e9, 1e9))
     python(checkout, "setup.py", "build_ext", "--inplace")
-    assert install(checkout) == (False, 2)
+    assert install(checkout) == 2
 
 
 def test_another_python_does_not_link_the_objects_of_the_first(checkout):
