@@ -19,6 +19,7 @@ from dengine import errors
 from dengine.cli.arguments import HEALTH, F, health_option, seconds_option
 from dengine.client._auth import load_credentials
 from dengine.client._connection import RAFT
+from dengine.client._response import by_status, error_of, row_of
 from dengine.client._urls import has_scheme, parts_of, split_endpoints
 
 if TYPE_CHECKING:
@@ -166,7 +167,7 @@ def error_from(url: str, error: urllib.error.HTTPError, *, changes: bool) -> err
     try:
         problem = json.loads(error.read())
         code = str(problem.get("code", ""))
-        cause = problem.get("cause")
+        cause = str(problem.get("cause") or "")
         text = str(problem["detail"])
     except (ValueError, KeyError, TypeError, AttributeError, HTTPException):
         message = f"{url} returned status {error.code}, but not in the format of a dengine node"
@@ -178,12 +179,9 @@ def error_from(url: str, error: urllib.error.HTTPError, *, changes: bool) -> err
     if code == "not_found" and cause != "health_port":
         return errors.RequestError(f"{url} is the HTTP port of a node; {USE_HEALTH_PORT}")
     message = f"the node returned {error.code}: {text}"
-    if error.code in (401, 403):
-        return errors.AccessError(message)
-    if code == "outcome_unknown":
-        return errors.OutcomeUnknownError(message)
-    if error.code >= 500:
+    # A node without space counts as unavailable too, so that a command goes on to the next one.
+    if error.code >= 500 and code != "outcome_unknown":
         return errors.UnavailableError(message)
-    refused = errors.RequestError(message)
-    refused.cause = str(cause or "")
-    return refused
+    made = error_of(row_of(code, cause) or by_status(error.code), message)
+    made.cause = cause
+    return made
