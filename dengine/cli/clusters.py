@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from dengine import errors
 from dengine.cli.admin import open_response, urls_of
-from dengine.cli.endpoints import IDENTIFY_S, refuse_several
+from dengine.cli.endpoints import IDENTIFY_S, Identity, group, refuse_several
 
 if TYPE_CHECKING:
     from dengine.cli.responses import Status
@@ -29,30 +29,15 @@ def in_one_cluster(health: str, timeout: float) -> list[str]:
 
 def by_cluster(nodes: Mapping[str, Status]) -> list[list[str]]:
     """Group the URLs of the nodes that tell their cluster."""
-    groups: list[list[str]] = []
-    for url in (url for url, node in nodes.items() if "cluster_id" in node):
-        for group in groups:
-            if all(may_be_peers(nodes[url], nodes[other]) for other in group):
-                group.append(url)
-                break
-        else:
-            groups.append([url])
-    return groups
+    return group({url: identity_of(node) for url, node in nodes.items() if "cluster_id" in node})
 
 
-def may_be_peers(first: Status, second: Status) -> bool:
-    """Clusters with the same name and node IDs have one cluster ID, but no directory in common."""
-    if first["cluster_id"] != second["cluster_id"]:
-        return False
-    ours, theirs = directories_of(first), directories_of(second)
-    return not (ours and theirs and ours.isdisjoint(theirs))
-
-
-def directories_of(node: Status) -> set[str]:
-    """Return the incarnations of its members, unless it is still joining."""
+def identity_of(node: Status) -> Identity:
     incarnations = node.get("incarnations", {})
     is_member = node.get("formed") and str(node.get("node_id")) in incarnations
-    return set(incarnations.values()) if is_member else set()
+    return Identity(
+        frozenset(incarnations.values() if is_member else ()), node.get("cluster_id", "")
+    )
 
 
 def status_at(url: str, timeout: float) -> Status:

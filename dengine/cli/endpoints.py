@@ -1,6 +1,9 @@
-"""Refuses an --endpoint that lists nodes of two clusters. clusters.py does that for --health."""
+"""The rule that tells clusters apart, and its use for --endpoint. See clusters.py for --health."""
 
 from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
 
 from dengine import errors
 from dengine.client._auth import load_credentials
@@ -12,6 +15,33 @@ from dengine.client._retry_state import Reason
 from dengine.client._urls import split_endpoints
 
 IDENTIFY_S = 1.0  # a healthy node responds at once
+
+
+class Identity(NamedTuple):
+    """What a node tells about its cluster."""
+
+    directories: frozenset[str]  # of the members; a node that is still joining knows none
+    cluster_id: str = ""  # only the health port tells it
+
+    def may_be_peer_of(self, other: Identity) -> bool:
+        """Clusters with the same name and node IDs have one ID, but no directory in common."""
+        if self.cluster_id != other.cluster_id:
+            return False
+        ours, theirs = self.directories, other.directories
+        return not (ours and theirs and ours.isdisjoint(theirs))
+
+
+def group(nodes: Mapping[str, Identity]) -> list[list[str]]:
+    """Return the URLs of each cluster."""
+    groups: list[list[str]] = []
+    for url, node in nodes.items():
+        for urls in groups:
+            if all(node.may_be_peer_of(nodes[other]) for other in urls):
+                urls.append(url)
+                break
+        else:
+            groups.append([url])
+    return groups
 
 
 class RollCall(Search):
@@ -35,12 +65,8 @@ def require_one_cluster(urls: str, timeout: float) -> None:
     finally:
         for endpoint in endpoints:
             endpoint.close()
-    clusters: dict[frozenset[str], list[str]] = {}  # by the members that the first of them lists
-    for endpoint in endpoints:
-        if members := endpoint.cluster.members:
-            known = next((each for each in clusters if each & members), members)
-            clusters.setdefault(known, []).append(endpoint.url)
-    refuse_several([*clusters.values()])
+    known = {each.url: Identity(each.cluster.members) for each in endpoints if each.cluster.members}
+    refuse_several(group(known))
 
 
 def refuse_several(clusters: list[list[str]]) -> None:

@@ -16,7 +16,7 @@ from dengine._core.node.restore import rejoin as write_meta
 from dengine._node.datadir import Setup, setup_of
 from dengine.cli.admin import open_response, urls_of
 from dengine.cli.arguments import ExistingPath
-from dengine.cli.clusters import directories_of, may_be_peers
+from dengine.cli.clusters import identity_of
 from dengine.cli.directory import require_stopped, verify, writable
 from dengine.cli.fsck.findings import REPLACE, Severity
 from dengine.cli.fsck.verify import Verification
@@ -116,10 +116,10 @@ def identify(directory: str, found: Verification, setup: Setup) -> None:
 def require_own_cluster(peers: list[Peer], setup: Setup) -> None:
     """The terms of another cluster with the same ID say nothing about this node's votes."""
     own = str(setup.node), f"{setup.incarnation:016x}"
-    informed = [peer.status for peer in peers if directories_of(peer.status)]
+    informed = [peer.status for peer in peers if identity_of(peer.status).directories]
     knowing = [status for status in informed if own in status["incarnations"].items()]
     for status in informed:
-        if not any(may_be_peers(status, other) for other in knowing):
+        if not any(identity_of(status).may_be_peer_of(identity_of(other)) for other in knowing):
             raise errors.FormatError(
                 f"node {status['node_id']} does not know this directory as node {setup.node}; "
                 "check that --health and --config-path belong to its cluster, and that it has not "
