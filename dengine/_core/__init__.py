@@ -2,6 +2,8 @@
 
 Its modules are in one library, as PEP 489 allows, since loading each from a file takes longer than
 initializing it. The entry point of dengine._core.PACKAGE.MODULE is PyInit_PACKAGE__MODULE.
+
+One large module would rule out parallel builds, quick rebuilds and compiler options per module.
 """
 
 import os

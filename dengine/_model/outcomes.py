@@ -3,6 +3,10 @@
 Each row of `OUTCOMES` defines an HTTP response, the exception that `Store`, `Engine` and the
 clients raise, and whether a client retries. To add an outcome, add a row. Outcomes that the core
 reports also have a `Status` (dengine/_core/base/interfaces.pxd), which the row names.
+
+HTTP, the embedded classes and the retry loop must agree on whether a write may have been applied,
+and separate mappings would drift apart. The table is plain Python because the clients load no
+compiled code. The simulator checks its claims against the log.
 """
 
 from __future__ import annotations

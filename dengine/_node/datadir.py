@@ -14,7 +14,10 @@
 
 This module creates, locks and opens the directory, and runs the threads that write and load
 snapshots. The file formats belong to the core. Every file is reached through `Directory.files`, and
-never by its path, which may come to lead to another store.
+never by its path, which may lead to another store after a rename or a switched symbolic link.
+
+Names such as `lock` and `clock` are common, so a node recognizes its own files by their content,
+and never overwrites or removes another program's.
 """
 
 from __future__ import annotations

@@ -4,6 +4,10 @@ and per write under `access.audit_prefixes`.
 A response waits for its line. Only that of a put depends on it; see _core/node/audit.pyx. Lines
 that a node could not write before it stopped, and those of the offline commands, stay in the data
 directory until the next start.
+
+A thread writes the lines, so the node does not wait, and yet not even `kill -9` loses the line of
+an acknowledged put. While the trail is blocked, new puts are refused rather than queued, since a
+later delete, which must proceed, would overtake them.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The previous contexts stay in use if a file is invalid or only partly written, and also if peers or
 clients that accept the previous certificate would refuse the new one.
+
+With aiofastnet, TLS would take 1.45 instead of 1.7 times the CPU time of plain HTTP, but a refused
+client would get no alert. A TLS layer of our own would gain only 5%.
 """
 
 from __future__ import annotations

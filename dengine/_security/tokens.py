@@ -6,6 +6,10 @@ certificate instead of having a secret.
 
 Where tokens are not required, a certificate that never had one is unrestricted. So each certificate
 that gets a token also gets a *marker*, a record that outlives the token and grants nothing.
+
+Tokens are not part of the configuration, so that even a node that was down learns of a revocation.
+The operator's token is a file in the data directory, since anyone who can read that can already
+read all data.
 """
 
 from __future__ import annotations

@@ -7,6 +7,10 @@ These are no differences:
 - NaN stays NaN.
 - The class derives the field.
 - A model has validated a field's default, or has replaced an enum by its value.
+
+Each write decodes what it has encoded, and compares the two values. Inspecting the class would be
+cheaper, but no list of pydantic's options stays complete. Add no further checks for particular
+types: pickle is there for the rest.
 """
 
 from __future__ import annotations

@@ -2,6 +2,14 @@
 
 It tracks whether the request was sent in full, which decides whether a write may have been applied,
 and whether the connection can be reused. Responses are parsed by httptools.
+
+The clients use no HTTP library, as they need three things that aiohttp and httpx do not offer
+together:
+
+- to know whether any of a request was sent, which separates "not applied" from "unknown";
+- to be the only layer that retries (aiohttp repeats PUT and DELETE on a closed connection);
+- to reset just the connection of an abandoned or cancelled request, so that the kernel cannot
+  deliver it later.
 """
 
 from __future__ import annotations

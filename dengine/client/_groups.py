@@ -9,6 +9,10 @@ A call joins only a group that has not been sent, so it takes effect after it be
 Each put has its own Idempotency-Key and the command of a single put, so either route recognizes a
 retry. A lost group counts as an attempt of each put, which keeps the group's deadline. Groups have
 a limit of their own, or the retries of one lost group would keep all later ones from forming.
+
+Pipelining would not do. A node runs the writes of one connection one after another, so they would
+not share an fsync. One slow request would delay those behind it, and cancelling one would reset
+them all. At best it is as fast as grouping, and behind Nginx it takes three times the CPU time.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Self-renewing leases: their rules, their requests, and a renewer for threads and for tasks."""
+"""Self-renewing leases: their rules, their requests, and a renewer for threads and for tasks.
+
+A holder does not wait to hear that its lease has ended, since it may be cut off. It keeps its own,
+earlier deadline.
+"""
 
 from typing import TYPE_CHECKING
 

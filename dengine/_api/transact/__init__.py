@@ -6,6 +6,9 @@ reader and the commit.
 
 record.py has the reads and writes of one run. This module has the other parts that do not wait,
 and _async.py those that do.
+
+Compiling the transaction object would make it twice as fast without fsync, but only 5% faster with
+it, and would need a second copy of the isolation rules.
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@ crash has damaged or another store has left is ignored. Of the samples with one 
 first and the last are written. The files are never synced: losing them only makes times unknown.
 
 They never contribute to a state. A time is only a name for a revision, which the log must have.
+
+Times are kept here and not in the log, since the log's format would have to change.
 """
 
 from __future__ import annotations

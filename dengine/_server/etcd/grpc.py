@@ -1,4 +1,10 @@
-"""etcd's gRPC API: routes calls to the operations, and authenticates them."""
+"""etcd's gRPC API: routes calls to the operations, and authenticates them.
+
+It uses libnghttp2 and a small codec instead of grpcio and protobuf. grpcio has its own sockets,
+threads and TLS, so it could not share the port with JSON requests, or the node's bound on unsent
+responses. The codec limits the depth and the number of elements while it decodes, because an
+element of two bytes can take hundreds in memory.
+"""
 
 from __future__ import annotations
 

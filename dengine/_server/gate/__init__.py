@@ -15,6 +15,10 @@ work in their order:
 
 Steps 4 and 5 start a request again, by CallerChanged and NoRoom, unless it has had its effect.
 Work that takes longer than one turn calls `step` between its parts.
+
+With one queue for all work, cheap requests would use up its time, and renewals would wait until
+their leases had expired. There are no quotas, which would need a table of clients and refuse
+legitimate requests. The log names costly clients instead.
 """
 
 from __future__ import annotations

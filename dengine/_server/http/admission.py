@@ -6,6 +6,10 @@ dengine/_security/tokens.py. A node that requires no token still checks one that
 A node calls a token invalid only once a leader has confirmed the records and its own log holds all
 that it has applied. After a restart, it may not know that the last entries of that log are
 committed. Until it does, it treats the tokens that they change as unknown.
+
+A restart therefore does not undo a revocation. Another entry follows each change of a token, so
+that the change does not stay among those last entries. Saving the commit index instead would need
+syncs between applying a change and acting on it.
 """
 
 from __future__ import annotations

@@ -1,6 +1,10 @@
 """The MessagePack forms of POST /txn, which spare both sides base64 and a dict for each key.
 
 The types bound every length. So a decoder never allocates what a header merely claims.
+
+Each form gives the same command as its JSON. So one idempotency key serves both, and a client can
+repeat a write in JSON if a proxy hands it to an older node. A route of its own would need its own
+permissions and limits.
 """
 
 from collections.abc import AsyncGenerator

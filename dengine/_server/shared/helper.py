@@ -3,6 +3,11 @@
 dengine/_shared/launch.py starts it. It detaches itself from its parent, logs to DIR/node.log, and
 exits when its last handle is closed, or soon after all its users have died. It may outlive
 its starter's working directory and installation, so it loads all it needs before it serves.
+
+A helper that lingered, or was forked from its starter, would save most of a cold `connect`. But the
+former would outlive a script and hold its directory, and forking is unsafe with threads. Running
+the fsync in the event loop would gain only 6%, and let a slow disk stall async reads, scans and new
+connections.
 """
 
 from __future__ import annotations
