@@ -1,4 +1,4 @@
-"""The rules for holding a lock, against a fake store, and the processes that the watchdog kills.
+"""The rules for holding a lock, and the processes that the watchdog kills.
 
 Each mutant of the watchdog removes one rule from a copy of it, and the checks must detect it.
 """
@@ -18,10 +18,10 @@ from typing import Any
 import pytest
 
 import dengine
+from dengine import Store
 from dengine._api import backend, locks
 from dengine.cli import watchdog
 from dengine.errors import LeaseLostError
-from tests.sim.locking import KeyValue, key_ahead
 from tests.support.cluster import eventually
 
 SOON_S = 10.0
@@ -34,130 +34,87 @@ WATCHDOG_MUTANTS = {
 }
 
 
-class Lease:
-    """A fake lease without a key, which expires after `expires_after` reads of a queue."""
-
-    def __init__(self, store: Store, expires_after: int) -> None:
-        self.store, self.expires_after = store, expires_after
-        self.id, self._id, self._exiting = 0, 0, False
-        self.ttl, self.why, self.remaining = 10.0, "", 5.0
-
-    @property
-    def lost(self) -> bool:
-        return self.store.queue_reads >= self.expires_after
-
-    def check(self) -> None:
-        if self.lost:
-            raise LeaseLostError("expired")
-
-    def _enter(self, grant: Any, block: object) -> None:
-        self.id = self._id = grant(self.ttl, None)
-
-    def _expect_grant(self, id: int) -> None: ...
-    def _set_timeout(self, timeout: float | None) -> None: ...
-    def _end_block(self) -> None: ...
-
-    def _hold_lock(self, key: bytes) -> None:
-        self._lock_key = key
-
-    def __exit__(self, *_: object) -> None:
-        self.store.keys = [each for each in self.store.keys if each[1] != self.id]
-
-
-class Store:
-    """A fake store with a revision and a list of (key, lease ID) pairs."""
-
-    _waits_for_nodes = False
-
-    def __init__(self, *expires_after: int) -> None:
-        self.keys: list[tuple[KeyValue, int | None]] = []
-        self.revision = self.queue_reads = self.leases = 0
-        self.expires_after = [*expires_after]
-
-    def lease(self, ttl: float) -> Lease:
-        self.leases += 1
-        expires_after = self.expires_after.pop(0) if self.expires_after and self.leases > 1 else 99
-        return Lease(self, expires_after)
-
-    def _join_lock(self, key: bytes, value: str, lease: int, *_: object) -> tuple[int, bool]:
-        """It never says that the key is first, so that the lock reads its position."""
-        self.revision += 1
-        self.keys.append((KeyValue(key, value.encode(), self.revision), lease))
-        return self.revision, False
-
-    def _lock_entry(self, key: bytes, timeout: float) -> KeyValue | None:
-        return next((seen for seen, _ in self.keys if seen.key == key), None)
-
-    def _revoke(self, id: int, timeout: float | None) -> None:
-        self.keys = [each for each in self.keys if each[1] != id]
-
-    def _lock_position(
-        self, prefix: bytes, key: bytes, token: int, timeout: float
-    ) -> backend.QueuePosition:
-        self.queue_reads += 1
-        waiting = [seen for seen, _ in self.keys if seen.key.startswith(prefix)]
-        return backend.QueuePosition(key_ahead(waiting, key, token), self.revision)
-
-
-def test_lock_has_one_holder(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture
+def store(store: Store, monkeypatch: pytest.MonkeyPatch) -> Store:
+    """A store that never says that a new key is first, so that every lock reads its position."""
+    commit = store._join_lock
+    monkeypatch.setattr(store, "_join_lock", lambda *arguments: (commit(*arguments)[0], False))
     monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.0)
-    store = Store()
-    with locks.Lock(store, "a", 10, 0) as first:
-        with pytest.raises(TimeoutError), locks.Lock(store, "a", 10, 0):
+    return store
+
+
+def join(store: Store, lease: int, owner: str = "another process") -> bytes:
+    """Queue for the lock "a" without a Lock object in this process. Return the key."""
+    key = locks.Name("a").key(lease)
+    store._join_lock(key, owner, lease, 60, None)
+    return key
+
+
+def tokens(store: Store) -> list[int]:
+    """Return the revision at which each key was written."""
+    return [store.entry(key).mod_revision for key in store]
+
+
+def test_lock_has_one_holder(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    with store.lock("a", timeout=0) as first:
+        with pytest.raises(TimeoutError), store.lock("a", timeout=0):
             pass
-        with locks.Lock(store, "a/b", 10, 0) as other:
+        with store.lock("a/b", timeout=0) as other:
             assert other.token > first.token
-    with locks.Lock(store, "a/b", 10, 0), locks.Lock(store, "a", 10, 0):
+    with store.lock("a/b", timeout=0), store.lock("a", timeout=0):
         pass
-    assert store.keys == []
+    assert tokens(store) == []
 
-    store = Store(1)  # the lease expires during the first queue read
-    with locks.Lock(store, "a", 10, 1) as lock:
+    def expire_during_first_read(*arguments: Any) -> backend.QueuePosition:
+        monkeypatch.setattr(store, "_lock_position", read)
+        lock._lease._lose("it expired")
+        return read(*arguments)
+
+    read, before = store._lock_position, store.revision
+    monkeypatch.setattr(store, "_lock_position", expire_during_first_read)
+    with (lock := store.lock("a", timeout=1)):
         assert not lock.lost
-        assert lock.token == 2, "the waiter must have queued again"
+        assert lock.token == before + 3, "the waiter must have queued, left and queued again"
 
 
-def test_waiter_whose_key_is_gone_queues_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiter_whose_key_is_gone_queues_again(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Its lease was revoked, which it has yet to learn from a renewal."""
 
-    def revoke_first(*arguments: Any) -> backend.QueuePosition:
-        if not store.queue_reads:
-            store.keys.clear()
-        return Store._lock_position(store, *arguments)
+    def revoke_before_first_read(*arguments: Any) -> backend.QueuePosition:
+        monkeypatch.setattr(store, "_lock_position", read)
+        assert store._revoke(lock._lease.id, None)
+        return read(*arguments)
 
-    store = Store()
-    monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.0)
-    monkeypatch.setattr(store, "_lock_position", revoke_first)
-    with locks.Lock(store, "a", 10, None) as lock:
-        assert [seen.revision for seen, _ in store.keys] == [lock.token] == [2]
+    read = store._lock_position
+    monkeypatch.setattr(store, "_lock_position", revoke_before_first_read)
+    with (lock := store.lock("a")):
+        assert tokens(store) == [lock.token] == [3]  # the revocation has revision 2
 
 
 def test_waiter_stays_behind_the_holder_when_another_leaves(
-    monkeypatch: pytest.MonkeyPatch,
+    store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The holder and the other waiter are in other processes, so only the store orders them."""
 
     async def leave(_: locks.Lock, key: bytes, *__: object) -> None:
-        store.keys = [each for each in store.keys if each[0].key != key]
+        assert store._revoke(leases[key], None)
 
-    store = Store()
-    for id in (101, 102):
-        store._join_lock(locks.Name("a").key(id), "another process", id)
+    leases = {join(store, id): id for id in (101, 102)}
     monkeypatch.setattr(locks.Lock, "_next_event", leave)
-    with locks.Lock(store, "a", 10, None) as lock:
-        assert [seen.revision for seen, _ in store.keys] == [lock.token]
+    with store.lock("a") as lock:
+        assert tokens(store) == [lock.token]
 
 
-def test_candidate_revokes_only_its_own_abandoned_lease() -> None:
-    store = Store()
-    with locks.Lock(store, "a", 10, 0) as previous:
+def test_candidate_revokes_only_its_own_abandoned_lease(store: Store) -> None:
+    with store.lock("a", timeout=0) as previous:
         id = previous._lease.id
-    key = locks.Name("a").key(id)
-    store._join_lock(key, previous._owner(), id)
-    with locks.Lock(store, "a", 10, 0)._campaign(previous):
-        assert store._lock_entry(key, 0) is None
-    store._join_lock(key, "another process", id)
-    with pytest.raises(TimeoutError), locks.Lock(store, "a", 10, 0)._campaign(previous):
+    key = join(store, id, previous._owner())
+    with store.lock("a", timeout=0)._campaign(previous):
+        assert key not in store
+    join(store, id)
+    with pytest.raises(TimeoutError), store.lock("a", timeout=0)._campaign(previous):
         pass
 
 
