@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import copy
 import os
 import resource
 import signal
@@ -13,14 +14,13 @@ from typing import Any
 import pytest
 import uvloop
 
-from dengine import config
-from dengine._node import ports
+from dengine import Engine, config
+from dengine._model.node_status import NodeStatus, Overview
 from dengine._security.audit import Audit
 from dengine._server import service
 from dengine._server.application import host_names
 from dengine._server.http import health as health_module
 from dengine._server.http.health import Health
-from dengine._server.http.metrics import BASE, COUNTERS, CURRENT, LATENCY
 from dengine._system.files import Files
 from dengine.config._schema import Access
 from dengine.errors import RequestError, StorageError
@@ -30,31 +30,30 @@ from tests.support.cluster import free_ports
 
 
 class FakeNode:
-    """A stub of the node interface that the health port uses."""
+    """A stub of the node interface that the health port uses. It reports `state`."""
 
     identity = None  # no TLS
     files = SimpleNamespace(stat=lambda name: None)  # no admin.token
     directory = SimpleNamespace(owner=None, socket=None, socket_error="this node has no directory")
 
-    def __init__(self, config: object = None, loop: object = None) -> None:
-        self.role = "leader"
+    def __init__(self, state: Overview) -> None:
+        self.state = state
         self.on_role: list[object] = []
-        self.driver = FakeDriver()
-        self.failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.closed = False
         self.audit = Audit(1, Access(), self.files)
 
     async def start(self) -> None:
-        pass
+        self.driver = FakeDriver()
+        self.failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     async def close(self) -> None:
         self.closed = True
 
     def is_primary(self) -> bool:
-        return self.role == "leader"
+        return self.state["role"] == "leader"
 
     def is_replica(self) -> bool:
-        return self.role == "follower"
+        return self.state["role"] == "follower"
 
     def is_ready(self) -> bool:
         return True
@@ -65,8 +64,8 @@ class FakeNode:
     async def transfer(self, to: int = 0) -> int:
         raise RequestError(f"node {to} is not a voter")
 
-    def overview(self) -> dict[str, object]:
-        return self.status() | {"members": [], "events": [], "disk": {"free_bytes": 700}}
+    def overview(self) -> Overview:
+        return self.state
 
     async def resign(self) -> None:
         pass
@@ -74,44 +73,25 @@ class FakeNode:
     def newest_snapshot(self) -> str:
         return ""
 
-    def status(self) -> dict[str, object]:
-        return {
-            "node_id": 1,
-            "role": self.role,
-            "term": 7,
-            "leader": 1,
-            "commit": 9,
-            "applied": 8,
-            "first": 1,
-            "last": 9,
-            "snapshot": 0,
-            "recovering": False,
-            "disk_full": False,
-            "unavailable": None,
-            "memory_full": False,
-            "idempotency_full": False,
-            "idempotency_bytes": 0,
-            "idempotency_limit_bytes": 800,
-            "memory_bytes": 300,
-            "memory_limit_bytes": 500,
-            "data_bytes": 90,
-            "revision": 5,
-            "keys": 4,
-            "diverged": False,
-            "lease_ms": 400,
-            "level": 1,
-            "connected": [2],
-            "unreached": [{"id": 3, "why": "Connection refused"}],
-            "counters": (
-                dict.fromkeys([*COUNTERS, *CURRENT], 0)
-                | {source: 0 for source, _, _ in BASE.values() if source != "lease_ms"}
-                | {"turns": 3, "sync_us": 1_500_000}
-            ),
-            "latency": {
-                name: {"bounds_s": [0.5, 1.0], "counts": [2, 1, 4], "sum_s": 9.25}
-                for name in LATENCY
-            },
-        }
+    def status(self) -> NodeStatus:
+        return {name: self.state[name] for name in NodeStatus.__annotations__}
+
+
+@pytest.fixture(scope="module")
+def overview(tmp_path_factory: pytest.TempPathFactory) -> Overview:
+    """What a real leader reports."""
+
+    async def read() -> Overview:
+        async with Engine.open(tmp_path_factory.mktemp("node"), loop="current") as engine:
+            await engine.wait_leader()
+            return engine._node.overview()
+
+    return asyncio.run(read())
+
+
+@pytest.fixture
+def node(overview: Overview) -> FakeNode:
+    return FakeNode(copy.deepcopy(overview))
 
 
 def health_of(node: FakeNode, server: Server) -> Health:
@@ -128,12 +108,12 @@ async def connected(health: Health) -> Client:
 
 
 def test_admin_request_survives_a_half_close_and_its_connection_is_closed(
-    monkeypatch: pytest.MonkeyPatch,
+    node: FakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(health_module, "TIMEOUT_MS", 50)
 
     async def test(server: Server) -> None:
-        health = health_of(FakeNode(), server)
+        health = health_of(node, server)
         for closes in (True, False):
             client = await connected(health)
             client.send(request(b"POST", b"/admin/transfer?to=7"))
@@ -147,9 +127,9 @@ def test_admin_request_survives_a_half_close_and_its_connection_is_closed(
     serving(test)
 
 
-def test_idle_connections_do_not_block_health_checks() -> None:
+def test_idle_connections_do_not_block_health_checks(node: FakeNode) -> None:
     async def test(server: Server) -> None:
-        health = health_of(FakeNode(), server)
+        health = health_of(node, server)
         idle = [await connected(health) for _ in range(health_module.CONNECTIONS + 5)]
         checker = await connected(health)
         assert (await checker.fetch(get(b"/primary"))).status == 200
@@ -161,11 +141,11 @@ def test_idle_connections_do_not_block_health_checks() -> None:
     serving(test)
 
 
-def test_check_during_close_gets_no_response() -> None:
+def test_check_during_close_gets_no_response(node: FakeNode) -> None:
     """A 503 would wrongly report the node as unhealthy."""
 
     async def test(server: Server) -> None:
-        health = health_of(FakeNode(), server)
+        health = health_of(node, server)
         health.close()
         client = await connected(health)
         client.send(get(b"/health"))
@@ -180,12 +160,12 @@ def test_check_during_close_gets_no_response() -> None:
 
 @pytest.mark.parametrize("sent", [b"", b"GET /health HT"])
 def test_connection_times_out_without_a_complete_request(
-    monkeypatch: pytest.MonkeyPatch, sent: bytes
+    node: FakeNode, monkeypatch: pytest.MonkeyPatch, sent: bytes
 ) -> None:
     monkeypatch.setattr(health_module, "TIMEOUT_MS", 80)
 
     async def test(server: Server) -> None:
-        health = health_of(FakeNode(), server)
+        health = health_of(node, server)
         client = await connected(health)
         client.send(sent)
         assert await client.read_to_end() == b""
@@ -196,14 +176,16 @@ def test_connection_times_out_without_a_complete_request(
     serving(test)
 
 
-def test_newest_snapshot_is_streamed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_newest_snapshot_is_streamed(
+    node: FakeNode, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setattr(health_module, "PIECE", 100_000)
     file = tmp_path / "snapshot"
     file.write_bytes(os.urandom(1_234_567))
     monkeypatch.setattr(FakeNode, "newest_snapshot", lambda _: file.name)
 
     async def test(server: Server) -> None:
-        health = health_of(FakeNode(), server)
+        health = health_of(node, server)
         for method in (b"GET", b"HEAD"):
             client = await connected(health)
             response = await client.fetch(
@@ -234,9 +216,11 @@ def test_newest_snapshot_is_streamed(monkeypatch: pytest.MonkeyPatch, tmp_path: 
         (b"GET /x HTTP/1.0\r\n\r\n", "not_found"),
     ],
 )
-def test_both_ports_apply_the_same_origin_and_host_checks(data: bytes, code: str) -> None:
+def test_both_ports_apply_the_same_origin_and_host_checks(
+    node: FakeNode, data: bytes, code: str
+) -> None:
     async def test(server: Server) -> None:
-        health = health_of(FakeNode(), server)
+        health = health_of(node, server)
         checker = await connected(health)
         async with server.client() as client:
             assert (await client.fetch(data)).code == code
@@ -275,9 +259,15 @@ def check_metrics(metrics: str) -> None:
         assert f"dengine_read_duration_seconds_{line}\n" in metrics
 
 
-def test_routes() -> None:
+def test_routes(node: FakeNode) -> None:
+    state = node.state
+    state.update(term=7, commit=9, applied=8, connected=[2], events=[])
+    state["unreached"] = [{"id": 3, "address": "n3:9081", "why": "Connection refused", "for_s": 1}]
+    state["disk"]["free_bytes"] = 700
+    state["counters"].update(turns=3, sync_us=1_500_000)
+    state["latency"]["read"].update(bounds_s=[0.5, 1.0], counts=[2, 1, 4], sum_s=9.25)
+
     async def test(server: Server) -> None:
-        node = FakeNode()
         server.http.requests()
         health = health_of(node, server)
 
@@ -290,7 +280,7 @@ def test_routes() -> None:
 
         assert (await fetch(get(b"/primary"))).status == 200
         assert (await fetch(get(b"/replica"))).status == 503
-        node.role = "follower"
+        state["role"] = "follower"
         assert (await fetch(get(b"/primary"))).status == 503
         assert (await fetch(get(b"/replica"))).json["term"] == 7
         assert (await fetch(request(b"HEAD", b"/health"), no_body=True)).status == 200
@@ -340,42 +330,14 @@ def test_routes() -> None:
     serving(test)
 
 
-def configuration(port: int = 0) -> Any:
-    return SimpleNamespace(
-        cluster=SimpleNamespace(
-            node_id=1,
-            me=SimpleNamespace(role=1),
-            initial_cluster=[],
-            peers=[],
-            lock_timeout_ms=0,
-            name="test",
-            db_root_dir=os.devnull,
-        ),
-        raft=SimpleNamespace(read_consistency=SimpleNamespace(default_consistency="eventual")),
-        watch=SimpleNamespace(max_connections=10),
-        machines={},
-        etcd=SimpleNamespace(port=0),
-        access=config.Access(),
-        tls=config.Tls(),
-        tracing=SimpleNamespace(enabled=False),
-        limits=SimpleNamespace(key_bytes=4096, value_bytes=1 << 20, waiting_bytes=1 << 26),
-        http=SimpleNamespace(
-            host="127.0.0.1",
-            names=(),
-            port=port,
-            health_port=0,
-            request_timeout_ms=5000,
-            idle_timeout_ms=60000,
-            idempotency_retention_ms=55000,
-            header_timeout_ms=10000,
-            max_connections=10,
-            max_pipeline=64,
-            max_line_bytes=8192,
-            max_header_bytes=8192,
-            max_headers=64,
-            max_body_bytes=1 << 20,
-        ),
-    )
+def configuration(directory: Path, port: int | None = None) -> config.Config:
+    free, health_port = free_ports(2)
+    overrides = {
+        "http.port": port or free,
+        "http.health_port": health_port,
+        "raft.read_consistency.default_policy": "EventualRead",  # the fake driver has no leader
+    }
+    return config.single(directory, overrides=overrides)
 
 
 def test_configured_host_names_are_allowed_for_browsers() -> None:
@@ -392,51 +354,38 @@ def test_configured_host_names_are_allowed_for_browsers() -> None:
     assert {"kv1.example.com", "kv.example.com", socket.gethostname().lower()} <= names
 
 
-def serve(monkeypatch: pytest.MonkeyPatch, act: Any, config: Any = None) -> tuple[int, Any]:
-    """Run the server while `act(node, client)` uses it. Return the exit status and the node."""
-    nodes: list[FakeNode] = []
-
-    def make(config: object, loop: object, **_: object) -> FakeNode:
-        nodes.append(FakeNode())
-        return nodes[0]
-
-    bound: list[int] = []
-    hold = ports.hold
-
-    async def remember(*args: Any, **options: Any) -> list[socket.socket]:
-        sockets = await hold(*args, **options)
-        bound.append(sockets[0].getsockname()[1])
-        return sockets
-
-    monkeypatch.setattr(service, "Node", make)
-    monkeypatch.setattr(ports, "hold", remember)
+def serve(
+    monkeypatch: pytest.MonkeyPatch, node: FakeNode, settings: config.Config, act: Any
+) -> int:
+    """Run the server on `node` while `act(client)` uses it. Return the exit status."""
+    monkeypatch.setattr(service, "Node", lambda *_, **__: node)
 
     async def connect(served: asyncio.Future[int]) -> Client:
         while not served.done():  # poll until the server listens
-            with contextlib.suppress(IndexError, ConnectionRefusedError):
-                return Client(*await asyncio.open_connection("127.0.0.1", bound[0]))
+            with contextlib.suppress(ConnectionRefusedError):
+                return Client(*await asyncio.open_connection("127.0.0.1", settings.http.port))
             await asyncio.sleep(0)
         raise AssertionError(served)
 
     async def run() -> int:
-        served = asyncio.ensure_future(service.serve(config or configuration(*free_ports(1))))
+        served = asyncio.ensure_future(service.serve(settings))
         if act is not None:
             client = await connect(served)
-            await act(nodes[0], client)
+            await act(client)
             assert await client.read_to_end() == b""
             client.writer.close()
         return await asyncio.wait_for(served, 20)
 
     before = [(n, signal.getsignal(n)) for n in (signal.SIGINT, signal.SIGTERM)]
     try:
-        return uvloop.run(run()), nodes[0] if nodes else None
+        return uvloop.run(run())
     finally:
         for number, handler in before:  # uvloop leaves its handlers installed
             signal.signal(number, handler)
 
 
-def test_graceful_stop(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def act(node: FakeNode, client: Client) -> None:
+def test_graceful_stop(node: FakeNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def act(client: Client) -> None:
         assert (await client.fetch(request(b"PUT", b"/kv/k", body=b"v"))).json == {"revision": 1}
         node.driver.hold = True
         client.send(request(b"PUT", b"/kv/k", body=b"v"))
@@ -447,13 +396,14 @@ def test_graceful_stop(monkeypatch: pytest.MonkeyPatch) -> None:
         node.driver.release()
         assert (await client.response()).json == {"revision": 2}
 
-    status, node = serve(monkeypatch, act)
-    assert status == 0
+    assert serve(monkeypatch, node, configuration(tmp_path), act) == 0
     assert node.closed
 
 
-def test_second_signal_stops_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def act(node: FakeNode, client: Client) -> None:
+def test_second_signal_stops_at_once(
+    node: FakeNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def act(client: Client) -> None:
         assert (await client.fetch(get(b"/kv/k"))).status == 404
         node.driver.hold = True
         client.send(request(b"PUT", b"/kv/k", body=b"v"))
@@ -463,27 +413,33 @@ def test_second_signal_stops_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
         await client.run_loop(20)
         os.kill(os.getpid(), signal.SIGINT)
 
-    assert serve(monkeypatch, act)[0] == 0
+    assert serve(monkeypatch, node, configuration(tmp_path), act) == 0
 
 
 def test_fatal_error_is_logged_once_and_exits_with_1(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    node: FakeNode,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async def act(node: FakeNode, client: Client) -> None:
+    async def act(client: Client) -> None:
         assert (await client.fetch(get(b"/kv/k"))).status == 404
         node.failed.set_exception(StorageError("the disk failed a sync"))
 
-    assert serve(monkeypatch, act)[0] == 1
+    assert serve(monkeypatch, node, configuration(tmp_path), act) == 1
     lines = [r.getMessage() for r in caplog.records if r.levelname == "ERROR"]
     assert lines == ["the disk failed a sync"]
 
 
 def test_port_in_use_exits_with_2(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    node: FakeNode,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
-        assert serve(monkeypatch, None, configuration(port))[0] == 2
+        assert serve(monkeypatch, node, configuration(tmp_path, port), None) == 2
     message = caplog.text
     assert f"port {port}" in message
     assert "--port" in message
