@@ -10,18 +10,22 @@ import time
 from pathlib import Path
 
 import pytest
+from prometheus_client.parser import text_string_to_metric_families
 
 import dengine
 from dengine import Store
 from dengine._core.node import status
-from dengine._server.http.metrics import COUNTERS, CURRENT, Metrics
+from dengine._server.http.metrics import Metrics
 from tests.campaigns.chaos import report
 from tests.campaigns.chaos.run import Verdict, take_metrics
+from tests.support.cluster import ROOT
 
 pytestmark = pytest.mark.long
 
 PAGE = 4096
 MIB = 1 << 20
+# A Store has no ports and no TLS, and so none of the metrics that begin like this.
+SERVER_ONLY = ("dengine_grpc_", "dengine_tls_", "dengine_response_bytes")
 
 
 class NoRequests:
@@ -54,13 +58,20 @@ def text_of(store: Store) -> str:
     return Metrics(MetricsSource(store), NoRequests()).text().decode()
 
 
-def test_every_counter_is_exported_with_help_text(tmp_path: Path) -> None:
+def test_metrics_are_exported_as_the_manual_describes_them(tmp_path: Path) -> None:
+    manual = (ROOT / "docs/reference/metrics.md").read_text()
+    rows = re.findall(r"^\| `(\w+)` \| (\w+) \|.*\| (.+) \|$", manual, re.MULTILINE)
     with dengine.open(tmp_path / "s") as store:
         text = text_of(store)
-    for name, meaning in (COUNTERS | CURRENT).items():
-        full = f"{name}_total" if name in COUNTERS else name
-        assert re.search(rf"^dengine_{full} [\d.e+]+$", text, re.MULTILINE), full
-        assert f"# HELP dengine_{full} {meaning}\n" in text
+    found = re.findall(r"^# HELP (dengine_\w+) (.+)\n# TYPE \1 (\w+)$", text, re.MULTILINE)
+    assert {(name, kind, meaning) for name, meaning, kind in found} == {
+        row for row in rows if not row[0].startswith(SERVER_ONLY)
+    }
+    families = [*text_string_to_metric_families(text)]
+    assert all(sample.value >= 0 for family in families for sample in family.samples)
+    # There are no peers and no requests to give these two their labels.
+    without_value = {family.name for family in families if not family.samples}
+    assert without_value == {"dengine_connected", "dengine_http_requests"}
 
 
 def test_syncs_report_their_duration_and_bytes(tmp_path: Path) -> None:
