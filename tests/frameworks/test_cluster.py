@@ -7,10 +7,8 @@ import asyncio
 import os
 import signal
 import subprocess
-import threading
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -28,6 +26,7 @@ from tests.frameworks.servers import (
     wait_for_node_exit,
 )
 from tests.support.cluster import Answer, Cluster, eventually, free_ports, request
+from tests.support.load import Load
 from tests.support.requirements import program
 
 pytestmark = pytest.mark.long
@@ -99,23 +98,15 @@ def nginx(servers: list[Server], folder: Path) -> Iterator[int]:
 def load(port: int) -> Iterator[list[Call]]:
     """Count visits and read the count until the end of the block."""
     calls: list[Call] = []
-    done = threading.Event()
 
-    def client() -> None:
-        while not done.is_set():
-            for method in ("POST", "GET"):
-                began = time.monotonic()
-                response = request(port, method, PAGE, timeout=WAIT_S)
-                calls.append(Call(method, began, time.monotonic(), response))
+    def visit(_: int) -> None:
+        for method in ("POST", "GET"):
+            began = time.monotonic()
+            response = request(port, method, PAGE, timeout=WAIT_S)
+            calls.append(Call(method, began, time.monotonic(), response))
 
-    with ThreadPoolExecutor(CLIENTS) as pool:
-        clients = [pool.submit(client) for _ in range(CLIENTS)]
-        try:
-            yield calls
-        finally:
-            done.set()
-    for each in clients:
-        each.result()
+    with Load(*[visit] * CLIENTS):
+        yield calls
 
 
 def wait_for_visits(calls: list[Call]) -> None:

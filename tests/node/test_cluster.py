@@ -10,12 +10,14 @@ import signal
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
-from threading import Event, Thread
 
 import pytest
 
 from tests.support.cluster import STOP_S, Answer, Cluster, eventually, put, request
+from tests.support.load import Load
 
 IDS = (1, 2, 3)
 FAILOVER_S = 2.0
@@ -152,41 +154,23 @@ def test_node_without_a_quorum_serves_only_eventual_reads(role: str, tmp_path: P
 
 
 # ---------------------------------------------------------------- kill -9 of all, under load
-class Load:
-    """Threads that put new keys on all nodes, using the key as the value.
+@contextmanager
+def writing(cluster: Cluster, prefix: str, at_least: int) -> Iterator[dict[str, int]]:
+    """Put new keys on all nodes, using the key as the value. Begin the block after `at_least`.
 
-    `acknowledged` maps each key that got a 200 response to its revision.
+    Yield a dict that maps each key that got a 200 response to its revision.
     """
+    acknowledged: dict[str, int] = {}
 
-    def __init__(self, cluster: Cluster, prefix: str) -> None:
-        self.acknowledged: dict[str, int] = {}
-        self.end = Event()
-        self.threads = [
-            Thread(target=self._write, args=(cluster, f"{prefix}-{w}", w % 3 + 1))
-            for w in range(WRITERS)
-        ]
+    def write(writer: int, n: int) -> None:
+        key = f"{prefix}-{writer}-{n}"
+        response = cluster.put(writer % 3 + 1, key, key, 1.0)
+        if response.status == 200:
+            acknowledged[key] = response.json["revision"]
 
-    def _write(self, cluster: Cluster, prefix: str, i: int) -> None:
-        n = 0
-        while not self.end.is_set():
-            n += 1
-            key = f"{prefix}-{n}"
-            response = cluster.put(i, key, key, 1.0)
-            if response.status == 200:
-                self.acknowledged[key] = response.json["revision"]
-
-    def wait_for(self, goal: int) -> None:
-        eventually(f"{goal} writes", lambda: len(self.acknowledged) >= goal, 60.0)
-
-    def __enter__(self) -> "Load":
-        for thread in self.threads:
-            thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.end.set()
-        for thread in self.threads:
-            thread.join()
+    with Load(*(partial(write, writer) for writer in range(WRITERS))):
+        eventually(f"{at_least} writes", lambda: len(acknowledged) >= at_least, 60.0)
+        yield acknowledged
 
 
 def lost(cluster: Cluster, written: dict[str, int]) -> list[str]:
@@ -219,13 +203,12 @@ def test_no_acknowledged_write_is_lost_when_all_nodes_are_killed(
     }
     with Cluster(tmp_path, strategy=strategy, settings=small) as cluster:
         for cycle in range(CYCLES):
-            with Load(cluster, f"c{cycle}") as load:
-                load.wait_for(seeded.randrange(20, 800))
+            with writing(cluster, f"c{cycle}", seeded.randrange(20, 800)) as acknowledged:
                 cluster.kill(*seeded.sample(IDS, 3))
             cluster.restart(*IDS)
             settle(cluster)
-            assert lost(cluster, load.acknowledged) == [], f"cycle {cycle}, seed {SEED}"
-            everything |= load.acknowledged
+            assert lost(cluster, acknowledged) == [], f"cycle {cycle}, seed {SEED}"
+            everything |= acknowledged
         assert lost(cluster, everything) == []
         assert len(set(everything.values())) == len(everything), "a revision was used twice"
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -14,28 +16,21 @@ from dengine.errors import RequestError, UnavailableError
 from tests.cli.invoke import dengine as cli
 from tests.support.cluster import START_S, Cluster, eventually, request
 from tests.support.engines import Loop, leader_of, others, run, three, until
+from tests.support.load import Load
 
 STEP_S = 0.5  # timeout for what takes a few milliseconds
 
 
-class Writer(threading.Thread):
-    """Writes sequentially through one node until it is stopped."""
+@contextmanager
+def writing(cluster: Cluster, *nodes: int) -> Iterator[list[int]]:
+    """Write sequentially through each of the nodes. Yield the list of the HTTP statuses."""
+    statuses: list[int] = []
 
-    def __init__(self, cluster: Cluster, node: int) -> None:
-        super().__init__(daemon=True)
-        self.cluster, self.node = cluster, node
-        self.statuses: list[int] = []
-        self.stopping = threading.Event()
+    def write(node: int, n: int) -> None:
+        statuses.append(cluster.put(node, f"{node}/{n}", "v").status)
 
-    def run(self) -> None:
-        while not self.stopping.is_set():
-            key = f"{self.node}/{len(self.statuses)}"
-            self.statuses.append(self.cluster.put(self.node, key, "v").status)
-
-    def stop(self) -> list[int]:
-        self.stopping.set()
-        self.join()
-        return self.statuses
+    with Load(*(partial(write, node) for node in nodes)):
+        yield statuses
 
 
 def healths(cluster: Cluster) -> str:
@@ -51,26 +46,23 @@ def transfer(cluster: Cluster, *arguments: str) -> tuple[int, str]:
 def test_transfer_to_each_node_in_turn(tmp_path: Path) -> None:
     """With writers on every node, no write fails and each is applied exactly once."""
     with Cluster(tmp_path) as cluster:
-        writers = [Writer(cluster, i) for i in cluster.nodes]
-        for writer in writers:
-            writer.start()
-        for _ in range(2):
-            for node in cluster.nodes:
-                if node != (leader := cluster.wait_leader()):
-                    term = cluster.health(leader)["term"]
-                    assert transfer(cluster, "--to", str(node)) == (
-                        0,
-                        f"node {node} is now the leader\n",
-                    )
-                    assert cluster.wait_leader(STEP_S) == node
-                    assert cluster.health(node)["term"] == term + 1, "no other election"
-        before = cluster.wait_leader()
-        code, output = transfer(cluster)
-        assert (code, output) == (
-            0,
-            f"node {cluster.wait_leader(STEP_S, [before])} is now the leader\n",
-        )
-        statuses = [status for writer in writers for status in writer.stop()]
+        with writing(cluster, *cluster.nodes) as statuses:
+            for _ in range(2):
+                for node in cluster.nodes:
+                    if node != (leader := cluster.wait_leader()):
+                        term = cluster.health(leader)["term"]
+                        assert transfer(cluster, "--to", str(node)) == (
+                            0,
+                            f"node {node} is now the leader\n",
+                        )
+                        assert cluster.wait_leader(STEP_S) == node
+                        assert cluster.health(node)["term"] == term + 1, "no other election"
+            before = cluster.wait_leader()
+            code, output = transfer(cluster)
+            assert (code, output) == (
+                0,
+                f"node {cluster.wait_leader(STEP_S, [before])} is now the leader\n",
+            )
         assert set(statuses) == {200}
         state = cluster.health(cluster.wait_leader())
         assert state is not None
@@ -112,16 +104,14 @@ def test_leader_transfers_leadership_on_sigterm(tmp_path: Path) -> None:
             lambda: f"connected to node {b}" in cluster.nodes[a].log.read_text(),
             START_S,
         )
-        writers = [Writer(cluster, i) for i in (a, b)]
-        for writer in writers:
-            writer.start()
-        begun = time.monotonic()
-        assert cluster.terminate(leader) == 0
-        took = time.monotonic() - begun
-        assert "leader" in [cluster.health(i)["role"] for i in (a, b)], "no successor yet"
-        successor = cluster.wait_leader(STEP_S)  # once its first entry is committed
-        assert cluster.health(successor)["term"] == term + 1  # type: ignore[index]
-        assert {status for writer in writers for status in writer.stop()} == {200}
+        with writing(cluster, a, b) as statuses:
+            begun = time.monotonic()
+            assert cluster.terminate(leader) == 0
+            took = time.monotonic() - begun
+            assert "leader" in [cluster.health(i)["role"] for i in (a, b)], "no successor yet"
+            successor = cluster.wait_leader(STEP_S)  # once its first entry is committed
+            assert cluster.health(successor)["term"] == term + 1  # type: ignore[index]
+        assert set(statuses) == {200}
         assert took < 5
 
 

@@ -12,10 +12,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import threading
 from argparse import ArgumentParser
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -23,9 +20,9 @@ from typing import Any
 from playwright.sync_api import Browser, Page, expect
 
 import dengine
-from dengine.errors import Error
 from tests.page.browser import WAIT_S, chromium, errors_of
 from tests.support.cluster import Cluster, eventually
+from tests.support.load import Load
 
 AXE = "axe-core@4"
 CHECK = """
@@ -77,7 +74,10 @@ class Audit:
         healthy = open_themes(browser, cluster.nodes[leader].health, DESK)
         phone = open_themes(browser, cluster.nodes[one].health, PHONE)
         alone = open_themes(browser, cluster.nodes[one].health, DESK)
-        with writing(cluster.nodes[leader].http):
+        with (
+            dengine.Client(f"http://127.0.0.1:{cluster.nodes[leader].http}") as client,
+            Load(lambda n: client.put(f"order/{n % 5000}", "x" * 200), pause_s=PAUSE_S),
+        ):
             for tab in (*healthy, *phone):
                 filled = partial(tab.evaluate, f"{PLOTTED} >= {seconds}")
                 eventually("the charts fill", filled, seconds + WAIT_S)
@@ -123,27 +123,6 @@ def open_themes(browser: Browser, port: int, window: dict[str, Any]) -> tuple[Pa
     for tab in light, dark:
         tab.goto(f"http://127.0.0.1:{port}/")
     return light, dark
-
-
-@contextmanager
-def writing(port: int) -> Iterator[None]:
-    """Write to the node continuously during the block."""
-    stopping = threading.Event()
-
-    def write() -> None:
-        with dengine.Client(f"http://127.0.0.1:{port}") as client, suppress(Error):
-            number = 0
-            while not stopping.wait(PAUSE_S):
-                number += 1
-                client.put(f"order/{number % 5000}", "x" * 200)
-
-    writer = threading.Thread(target=write)
-    writer.start()
-    try:
-        yield
-    finally:
-        stopping.set()
-        writer.join()
 
 
 def axe_in(folder: Path) -> str:

@@ -9,9 +9,7 @@ import os
 import ssl
 import subprocess
 import sys
-import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
@@ -26,6 +24,7 @@ from tests.campaigns.chaos.net import Network
 from tests.campaigns.chaos.nodes import HEALTH, HTTP, RAFT, Node
 from tests.released.versions import OLD, PREVIOUS, THIS, output
 from tests.support.cluster import ROOT, eventually, shipped_with
+from tests.support.load import Load
 
 TRUSTED = {"DENGINE__ACCESS__TRUSTED_NETWORK": "true"}
 WAIT_S = 30.0
@@ -132,27 +131,13 @@ def wait_until_ready(node: Node, ca: Path | None = None) -> None:
 @contextmanager
 def load(client: Client) -> Iterator[Callable[[], None]]:
     """Keep writing and reading a key. Yield a function that waits for further writes."""
-    stopping = threading.Event()
-    count = 0
 
-    def write() -> None:
-        nonlocal count
-        while not stopping.is_set():
-            client.put("count", str(count))
-            assert client.get("count") == b"%d" % count
-            count += 1
+    def write(n: int) -> None:
+        client.put("count", str(n))
+        assert client.get("count") == b"%d" % n
 
-    def progress() -> None:
-        goal = count + 2
-        eventually("it writes", lambda: count >= goal or writer.done(), WAIT_S)
-
-    with client, ThreadPoolExecutor(1) as pool:
-        writer = pool.submit(write)
-        try:
-            yield progress
-        finally:
-            stopping.set()
-        writer.result()
+    with client, Load(write) as writer:
+        yield writer.wait_for_progress
 
 
 if __name__ == "__main__":

@@ -16,24 +16,23 @@ from tests.released.checks import (
     check_mixed_cluster,
     summary_of,
 )
-from tests.released.load import Load
 from tests.released.make import fill, run_program
 from tests.released.versions import OLD, PREVIOUS, THIS
 from tests.support.cluster import eventually
+from tests.support.load import checked_writes
 
 pytestmark = pytest.mark.released(PREVIOUS)
 
 
 def test_rolling_upgrade_and_rollback_under_load(tmp_path: Path) -> None:
-    with versions.Mixed(tmp_path, dict.fromkeys((1, 2, 3), OLD)) as cluster:
-        load = Load(cluster)
-        try:
-            for tree in (THIS, OLD):
-                for node in (1, 2, 3):
-                    restart_as(cluster, node, tree)
-                    load.wait_for_progress()
-        finally:
-            load.stop()
+    with (
+        versions.Mixed(tmp_path, dict.fromkeys((1, 2, 3), OLD)) as cluster,
+        checked_writes(cluster) as load,
+    ):
+        for tree in (THIS, OLD):
+            for node in (1, 2, 3):
+                restart_as(cluster, node, tree)
+                load.wait_for_progress()
 
 
 @pytest.mark.parametrize("how", ["closed", "killed"])

@@ -9,8 +9,8 @@ import pytest
 import dengine
 from dengine.errors import BatchFullError, TooLargeError
 from tests.cli.invoke import dengine as cli
-from tests.released.load import Load
 from tests.support.cluster import SLOW_ELECTIONS, Cluster, eventually, free_ports, request
+from tests.support.load import checked_writes
 
 pytestmark = pytest.mark.long
 
@@ -121,33 +121,32 @@ def test_cluster_under_load(tmp_path):
         follower, lagging = (node for node in cluster.nodes if node != leader)
         urls = {i: f"http://127.0.0.1:{node.http}" for i, node in cluster.nodes.items()}
         term = cluster.health(leader)["term"]
-        load = Load(cluster)
-        cluster.kill(lagging)
-        with dengine.Client(urls[follower], timeout=30) as client:
-            client.put("blocking", LARGEST)
-            with pytest.raises(TooLargeError):
-                client.put("blocking", TOO_LARGE)
-
-        async def put():
-            async with dengine.AsyncClient(urls[leader], timeout=30) as client:
-                await client.put("async", LARGEST)
+        with checked_writes(cluster):
+            cluster.kill(lagging)
+            with dengine.Client(urls[follower], timeout=30) as client:
+                client.put("blocking", LARGEST)
                 with pytest.raises(TooLargeError):
-                    await client.put("async", TOO_LARGE)
-                assert await client.get("blocking") == LARGEST
+                    client.put("blocking", TOO_LARGE)
 
-        asyncio.run(put())
-        cluster.compact(leader)
-        assert cluster.put(leader, "after", "v").status == 200
-        cluster.start(lagging)
-        with dengine.Client(urls[lagging], timeout=30) as client:
-            eventually(
-                "the node has both values",
-                lambda: all(
-                    client.get(key, consistency="eventual") == LARGEST
-                    for key in ("blocking", "async")
-                ),
-                30,
-            )
-        assert cluster.metrics(lagging)["snapshots_installed"]
-        load.stop()
+            async def put():
+                async with dengine.AsyncClient(urls[leader], timeout=30) as client:
+                    await client.put("async", LARGEST)
+                    with pytest.raises(TooLargeError):
+                        await client.put("async", TOO_LARGE)
+                    assert await client.get("blocking") == LARGEST
+
+            asyncio.run(put())
+            cluster.compact(leader)
+            assert cluster.put(leader, "after", "v").status == 200
+            cluster.start(lagging)
+            with dengine.Client(urls[lagging], timeout=30) as client:
+                eventually(
+                    "the node has both values",
+                    lambda: all(
+                        client.get(key, consistency="eventual") == LARGEST
+                        for key in ("blocking", "async")
+                    ),
+                    30,
+                )
+            assert cluster.metrics(lagging)["snapshots_installed"]
         assert {cluster.health(node)["term"] for node in cluster.nodes} == {term}

@@ -17,7 +17,6 @@ import shlex
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -28,6 +27,7 @@ from dengine._security.ca import CertSpec, write_certificates
 from tests.past.harness import endpoints_of, health_of
 from tests.security.harness import create_token
 from tests.support.cluster import ROOT, Cluster, eventually
+from tests.support.load import Load
 
 WAIT_S = 120
 BACKUPS = 30
@@ -74,26 +74,14 @@ class Site:
 
     @contextmanager
     def load(self) -> Iterator[None]:
-        written, errors, done = {}, [], threading.Event()
+        written = {}
 
-        def write() -> None:
-            with self.client() as db:
-                try:
-                    for n in range(10**7):
-                        db[key := b"load/%d" % (n % 1000)] = written[key] = b"%d" % n
-                        if done.wait(0.002):
-                            return
-                except dengine.errors.Error as error:
-                    errors.append(error)
+        def write(n: int) -> None:
+            writer[key := b"load/%d" % (n % 1000)] = written[key] = b"%d" % n
 
-        (thread := threading.Thread(target=write)).start()
-        try:
+        with self.client() as writer, Load(write, pause_s=0.002):
             yield
-        finally:
-            done.set()
-            thread.join()
         with self.client() as db:
-            assert not errors, errors
             assert written.items() <= dict(db.items("load/")).items()
 
 
