@@ -24,7 +24,7 @@ from dengine._server.http.health import Health
 from dengine._system.files import Files
 from dengine.config._schema import Access
 from dengine.errors import RequestError, StorageError
-from tests.http.harness import Client, Server, get, request, serving
+from tests.http.harness import TIMEOUT_S, Client, Server, get, request, serving
 from tests.sim.fake_driver import FakeDriver
 from tests.support.cluster import free_ports
 
@@ -335,6 +335,9 @@ def configuration(directory: Path, port: int | None = None) -> config.Config:
     overrides = {
         "http.port": port or free,
         "http.health_port": health_port,
+        # A stop that waits for a held request must outlast the client's patience, and so fail.
+        "http.request_timeout_ms": 2 * TIMEOUT_S * 1000,
+        "http.idempotency_retention_ms": 8 * TIMEOUT_S * 1000,  # the least that this allows
         "raft.read_consistency.default_policy": "EventualRead",  # the fake driver has no leader
     }
     return config.single(directory, overrides=overrides)
