@@ -24,6 +24,7 @@ class Executor(ThreadPoolExecutor):
         if not self._threads:
             super()._adjust_thread_count()
             return
-        with suppress(RuntimeError):  # an existing thread will do the work
+        # If no thread can be started, an existing one will do the work.
+        with suppress(RuntimeError):
             require_thread_memory()
             super()._adjust_thread_count()

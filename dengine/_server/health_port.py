@@ -54,7 +54,8 @@ class HealthPort:
         """Serve until `close` is called or the node fails. Closing the port on failure lets a
         supervisor notice it even if the process keeps running."""
         with suppress(OSError):  # a sandbox may not support this option
-            if not PORTABLE:  # or a download to a dead machine lingers for 15 minutes
+            if not PORTABLE:
+                # Without this timeout, a download to a dead machine lingers for 15 minutes.
                 port.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, STALLED_MS)
         self.listener = await listen(port, self.health, self.node.identity, backlog=BACKLOG)
         self.node.failed.add_done_callback(self.on_failure)

@@ -8,7 +8,8 @@ import gc
 import sys
 
 if __name__ == "__main__":
-    gc.disable()  # until everything is loaded, which leaves hardly any garbage
+    # Importing leaves hardly any garbage, so the collector is off until `main` enables it.
+    gc.disable()
 
     from dengine._server.shared.helper import main
 

@@ -33,12 +33,15 @@ async def revoke_lease(
     command = await restricted(engine, caller, leases.revocation(id, idempotency))
     try:
         return await leases.submit_revocation(engine, command)
-    except LeaseLostError:  # it was out of scope when the command was applied
+    except LeaseLostError:
+        # The lease was outside the caller's scope when the command was applied.
         raise forbidden_lease(caller, WRITE, id) from None
     except Error as error:
         if error.outcome != "NO_MORE_KEYS":
             raise
-    return await revoke_lease(engine, caller, id)  # locks must be released, and twice is harmless
+    # The revocation is repeated without its idempotency key, for which the node has no room. Locks
+    # must be released even then, and revoking a lease twice is harmless.
+    return await revoke_lease(engine, caller, id)
 
 
 async def renew_leases(

@@ -91,7 +91,8 @@ def is_empty(engine: LocalEngine) -> bool:
 def has_native_watches(engine: LocalEngine, count: int) -> bool:
     """Return whether at least this many watches are open, without those of the etcd port."""
     watchers = engine._driver.core.watchers
-    return watchers.count >= count and watchers.count_native() >= count  # the first is quicker
+    # The total is tested first, because it is quicker to get than the native count.
+    return watchers.count >= count and watchers.count_native() >= count
 
 
 # ------------------------------------------------------------------------- when a port is set up
@@ -102,5 +103,5 @@ def limit_values(driver: Driver, size: int) -> None:
 def wrap_snapshots(driver: Driver, start: Callable[[Work], None]) -> Callable[[Work], None]:
     """Have `start` called when a snapshot is due. Return the function that it has to call."""
     inner, driver.snapshots.on_snapshot = driver.snapshots.on_snapshot, start
-    assert inner is not None  # set by its Directory
+    assert inner is not None  # the node's Directory has set it
     return inner

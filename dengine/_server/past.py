@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 
 DELETE_S = 60.0  # for the files to be deleted
 POLL_S = 0.02
-# It goes through the log, since it could write, but its comparison is never true.
+# This transaction changes nothing, because its comparison is never true. It still goes through the
+# log, because it contains a write.
 NO_CHANGE = [{"key": b"\0", "version": {"<": 0}}], [{"delete": {"key": b"\0"}}]
 
 
@@ -41,7 +42,8 @@ async def compact(node: Node, engine: LocalEngine) -> None:
         raise NoSpaceError("the disk is full, so this node has dropped what it can of its past")
     await node_api.pin(engine, "linearizable")
     index = control.start_segment(node.driver)
-    await node_api.commit(engine, writes.txn(*NO_CHANGE))  # the newest segment is never deleted
+    # The newest segment is never deleted, so an entry is written to begin the new one.
+    await node_api.commit(engine, writes.txn(*NO_CHANGE))
     await node.take_snapshot()
     end = monotonic() + DELETE_S
     while not control.drop_past(node.driver, index):

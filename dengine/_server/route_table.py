@@ -411,7 +411,7 @@ ROUTES = (
     Route(ETCD, "POST /v3/election/leader", READ),
     Route(ETCD, "POST /v3/election/observe", READ),
 )
-# These two are keyed by the path up to its first parameter, like a routing table.
+# RULES and TEMPLATES are keyed by the path up to its first parameter, like a routing table.
 RULES = {(route.port, route.line.partition("{")[0]): route.needs for route in ROUTES}
 TEMPLATES = {path.partition("{")[0]: path for _, path in map(str.split, CLIENT_ROUTES)}
 

@@ -80,7 +80,8 @@ async def serve(config: Config, before_open: Callable[[], object] = lambda: None
     try:
         await Service(config, before_open).run()
     except RemovedError as error:
-        logger.warning("%s", error)  # intentional, so exit 0 to avoid a restart
+        # The node was removed on purpose, so it exits with 0 to avoid being restarted.
+        logger.warning("%s", error)
     except (Error, OSError) as error:
         logger.error("%s", error)
         final = isinstance(error, ConfigError) and not isinstance(error, ports.NoAddressError)
@@ -178,7 +179,8 @@ class Service:
         """Bind all ports, then open the data directory. Return the HTTP sockets (`http_ports`)."""
         directory = self.config.cluster.db_root_dir
         mark_new(directory)
-        if stack.enter_context(reserve(directory)):  # a helper may have the ports too
+        if stack.enter_context(reserve(directory)):
+            # Wait for the directory before binding, because a helper may hold the ports too.
             (await self.when_unlocked(lambda: Directory(directory))).close()
         raft: list[socket.socket] = []
         serving = [
@@ -196,7 +198,8 @@ class Service:
                 stack.enter_context(each) for each in await ports.hold(ports.raft_port(self.config))
             ]
         to_join = await cluster_to_join(self.config)
-        stack.enter_context(reserve(directory))  # it may have been shared meanwhile
+        # The directory is reserved again, because it may have become shared meanwhile.
+        stack.enter_context(reserve(directory))
         self.before_open()
         self.node = await self.when_unlocked(
             lambda: Node(
@@ -240,7 +243,8 @@ class Service:
         limit = connection_limit(config.http.max_connections)
         max_watches = watch_limit(config.watch.max_connections, limit)
         if self.runner is not None:
-            if self.runner.is_single:  # it must not accept a command unless it can run the log
+            # A single node must not accept a command until it has shown that it can run its log.
+            if self.runner.is_single:
                 replay = self.loop.create_task(self.runner.replay_in_worker(engine))
                 await wait_first(replay, self.stop)
                 if replay.cancel():
@@ -256,7 +260,9 @@ class Service:
         health_port = HealthPort(node, config, http, engine, admission)
         export_response_memory(health_port)
         set_client_timeouts(application, config.http.idle_timeout_ms)
-        for each in etcd:  # a timeout would also end the watch of a client that is only slow
+        # The etcd port gets no timeout, which would also end the watch of a client that is only
+        # slow.
+        for each in etcd:
             set_client_timeouts(each, 0)
         listeners: list[Listener | SharedServer] = []
         try:
@@ -307,7 +313,8 @@ class Service:
         if self.runner is not None and not (self.stop_now.done() or self.node.failed.done()):
             finish = self.runner.finish(self.config.http.request_timeout_ms / 1000)
             await wait_first(self.loop.create_task(finish), self.stop_now)
-            # A large snapshot would not fit into the time that closing gets.
+            # The last snapshot is taken now, because a large one would not fit into the time
+            # allowed for closing.
             await wait_first(self.loop.create_task(self.node.take_last_snapshot()), self.stop_now)
 
     def shared_server(self, engine: "LocalEngine", http: HttpServer) -> SharedServer | None:
@@ -385,9 +392,10 @@ def set_client_timeouts(port: socket.socket, idle_timeout_ms: int) -> None:
     with contextlib.suppress(OSError):  # a sandbox may not support these options
         port.setsockopt(socket.IPPROTO_TCP, socket.TCP_SYNCNT, HANDSHAKES)
         port.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT)
-        # Otherwise a watch from a dead machine lingers for 15 minutes.
+        # Without this timeout, a watch from a dead machine lingers for 15 minutes.
         port.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 2 * idle_timeout_ms)
-        # That applies only while data is being sent, and an etcd watch may be silent for days.
+        # That timeout applies only while data is being sent. An etcd watch may be silent for days,
+        # so keep-alive probes are needed too.
         port.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         port.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVES)
         for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL):

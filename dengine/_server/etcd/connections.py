@@ -45,12 +45,14 @@ if TYPE_CHECKING:
 
 SLICE = 16 << 10  # bytes of input processed at once
 WRITE_BYTES = 256 << 10  # bytes of output written at once
-UNCOUNTED_BYTES = 4096  # of a request or response; below a connection's, as calls are many more
+# A request or response up to this size is not counted against the memory limits. The size is lower
+# than that for a connection, because there can be many more calls than connections.
+UNCOUNTED_BYTES = 4096
 IDLE_TIMEOUTS = 20  # a connection without calls is closed after this many idle timeouts
 SWEEP_S = 1.0  # between checks of the timeouts, unless they are shorter
 TLS_CLOSE_S = 0.1  # during a shutdown, between checks of the connections that are closing
 NO_INPUT = memoryview(b"")
-UNESCAPED = " " + punctuation.replace("%", "")  # in grpc-message
+UNESCAPED = " " + punctuation.replace("%", "")  # characters that grpc-message need not escape
 WAKES = 256  # handlers cancelled per iteration of the loop
 CANCELLED = EtcdError(errors.CANCELLED, "context canceled")
 EXPIRED = EtcdError(errors.DEADLINE, "context deadline exceeded")
@@ -76,7 +78,7 @@ class Call:
     on_change: Callable[[], None] | None = None
     waiter: asyncio.Future[None] | None = None
     held: int = 0  # bytes of the decoded request, in usage.received
-    receiving: int = 0  # the sweep since which a request is incomplete
+    receiving: int = 0  # the sweep since which a request has been incomplete, or 0
     stalled: int = 0  # sweeps for which `stream.sent` stayed at `sent`
     sent: int = 0
 
@@ -100,12 +102,14 @@ class Call:
                     raise EtcdError(errors.INTERNAL, "grpc: the request is incomplete")
                 self.receiving = self.receiving or self.server.sweeps
             self.hold(0)
-            self.connection.mark()  # the window may have opened
+            # Reading may have opened the flow-control window, which a flush reports to the client.
+            self.connection.mark()
             return None
         request, size = decode(message, data)
         self.hold(size)
         self.receiving = 0
-        if len(data) > UNCOUNTED_BYTES:  # which spares most requests the call
+        # Most requests are small, and this test spares them the call of `note_size`.
+        if len(data) > UNCOUNTED_BYTES:
             incidents.note_size(len(data))
         if size > UNCOUNTED_BYTES and usage.received - size > self.server.max_received:
             raise errors.too_many_requests()
@@ -244,7 +248,7 @@ class Connection(asyncio.Protocol):
         self.reading = True
         self.paused = False  # the client is not reading
         self.dirty = False  # in server.dirty
-        self.since = server.sweeps  # when it last had a call, or was last paused
+        self.since = server.sweeps  # the sweep at which it last had a call, or was last paused
 
     def data_received(self, data: bytes) -> None:
         if len(data) <= SLICE and not (self.input or self.paused) and self.server.share.has_time():
@@ -380,7 +384,8 @@ class Server:
     ) -> None:
         self.handler = handler
         self.loop = asyncio.get_running_loop()
-        self.share = Queue()  # of each iteration, for the frames of all connections
+        # This limits how much of each iteration of the loop the frames of all connections take.
+        self.share = Queue()
         self.tasks = Tasks(self.loop)
         http = config.http
         self.max_connections = max_connections
@@ -417,7 +422,8 @@ class Server:
 
     def forget(self, connection: Connection) -> None:
         self.open.discard(connection)
-        connection.mark()  # to cancel its handlers
+        # The next flush cancels the connection's handlers.
+        connection.mark()
         if not self.open and self.drained is not None and not self.drained.done():
             self.drained.set_result(None)
 
@@ -428,7 +434,8 @@ class Server:
             try:
                 connection.flush()
             except Exception as error:
-                if not isinstance(error, (ProtocolError, RuntimeError)):  # or a closed transport
+                # A closed transport raises RuntimeError, which is no internal error either.
+                if not isinstance(error, (ProtocolError, RuntimeError)):
                     logger.exception("internal error on a gRPC connection; closing it")
                 connection.abort()
             if turn % 16 == 15 and not self.share.has_time():
@@ -469,7 +476,8 @@ class Server:
         for connection in list(self.open):
             connection.abort()
             connection.dispatch()
-        while self.aborted:  # all at once, since the loop is about to stop
+        # The handlers are cancelled all at once, because the loop is about to stop.
+        while self.aborted:
             self.aborted.popleft().cancel()
 
 

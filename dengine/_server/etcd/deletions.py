@@ -32,8 +32,11 @@ if TYPE_CHECKING:
     from dengine._server.etcd.ranges import Bounds
 
 KEY_BYTES = 128  # keys are told apart only this far
-MAX_SPANS, MERGED_SPANS = 8192, 512  # beyond the first number, they are merged into the second
-RECENT_SPANS = 1024  # are not merged, so that a reconnecting watch can still get them
+# When there are more than MAX_SPANS spans, the older ones are merged into MERGED_SPANS.
+MAX_SPANS, MERGED_SPANS = 8192, 512
+# This many of the newest spans are never merged, so that they stay exact for a watch that
+# reconnects.
+RECENT_SPANS = 1024
 POLL_S = 0.25  # between passes over the new changes
 MAGIC = b"dgnedels"  # starts the file
 # One or more deletions: their lowest and highest key, and their lowest and highest revision.
@@ -68,7 +71,8 @@ class Deletions:
     def advance(self) -> bool:
         """Take some more deletions from the history. Return whether others may follow."""
         revision, _, _, base = history.position(self.engine)
-        if self.end < base:  # unseen changes are gone, or the revision jumped
+        if self.end < base:
+            # The history has dropped changes that were not seen here, or the revision has jumped.
             self.start = self.end = base
             self.spans = []
         found, self.end = history.deletions(self.engine, self.end, KEY_BYTES)
@@ -106,13 +110,15 @@ class Recorder:
             if (head := file.read(len(MAGIC))) == MAGIC:
                 deletions.decode(self.cluster, file.read())
             else:
-                self.is_foreign = any(head)  # a crash may leave zeros
+                # A file that starts with zeros is not foreign, because a crash may leave it so.
+                self.is_foreign = any(head)
         self.stopping: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.task = asyncio.create_task(self.run())
 
     async def run(self) -> None:
         saved = None  # the snapshot that the file covers
-        with suppress(Error):  # the node has failed
+        # An Error means that the node has failed, which ends the recording.
+        with suppress(Error):
             while True:
                 status = self.node.status()
                 is_last = self.stopping.done()

@@ -122,7 +122,9 @@ class Gateway:
             message = await offload(len(request.body), read, method.request, request.body)
             if method.message == "MemberList":
                 message = MemberListCall(request.secure)
-            if method.kind is Kind.OBSERVE:  # it has no message until there is a leader
+            if method.kind is Kind.OBSERVE:
+                # The headers are sent first, because the stream has no message until there is a
+                # leader.
                 return stream(
                     "LeaderResponse",
                     await self.operations.observe(message, caller),
@@ -258,7 +260,8 @@ def stream(
             async with aclosing(responses):
                 async for fields in responses:
                     yield line(message, fields)
-                    del fields  # or it would stay in memory until the next one
+                    # The message would otherwise stay in memory until the next one arrives.
+                    del fields
         except ClosedError:  # the client will retry on another node
             return
         except (EtcdError, Error) as error:

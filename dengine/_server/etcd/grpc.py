@@ -124,7 +124,9 @@ class Grpc:
             caller = await self.admit(call, method, stale=is_serializable(name, request))
         if method.kind is BLOCKING:
             call.mark_endless()
-        if is_plain(name, request):  # the most frequent calls skip the limits, unless they are met
+        # The most frequent calls take a fast path around the limits on concurrency and memory. They
+        # fall back to `serve` if memory is short.
+        if is_plain(name, request):
             with suppress(NoRoom):
                 found = await self.operations.call(method, request, caller)
                 if name == "Put" or not self.memory.is_scarce():
@@ -164,7 +166,8 @@ class Grpc:
         async with aclosing(responses):
             async for found in responses:
                 await call.send(pieces(method.response, found))
-                del found  # or it would stay in memory until the next one
+                # The response would otherwise stay in memory until the next one arrives.
+                del found
                 if method.kind is not Kind.WATCH:
                     await call.room()
 

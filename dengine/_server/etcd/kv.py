@@ -91,7 +91,8 @@ ATTEMPTS = 100  # for a put with ignore_value or ignore_lease that races with ot
 EQUAL, GREATER, LESS, NOT_EQUAL = range(4)
 SIGNS = {EQUAL: "=", GREATER: ">", LESS: "<", NOT_EQUAL: "!="}
 BY_VERSION, BY_CREATE, BY_MOD, BY_VALUE, BY_LEASE = range(5)
-# Always fails, which rolls the transaction back: adding to a non-numeric value is an error.
+# These operations always fail, because adding to a non-numeric value is an error. Their failure
+# rolls the transaction back.
 FAILING_OPERATIONS = ({"put": {"key": b"0", "value": b"word"}}, {"add": {"key": b"0"}})
 NEVER = {"key": b"0", "version": {"<": 0}}
 
@@ -142,7 +143,9 @@ class Keys:
         await gate.admit(size)
         await offload(size, check, request, self.max_operations)
         if not any(each.request_put and each.request_put.lease for each in operations):
-            caller = UNRESTRICTED  # with ignore_lease, a key only keeps its lease
+            # The caller's right to use leases needs no check, because no put names a lease. With
+            # ignore_lease, a key only keeps the lease that it has.
+            caller = UNRESTRICTED
         for _ in range(ATTEMPTS):
             plan = Plan(self.engine, self.limits, read_policy(request), single=single)
             await plan.prepare(operations)
@@ -227,14 +230,16 @@ def written_keys(operations: Sequence[RequestOp]) -> tuple[set[bytes], list[Boun
     put twice, or both put and deleted. The two branches of a nested transaction do not conflict
     with each other. As in etcd, an open-ended range is ignored."""
     puts: dict[bytes, int] = {}  # key -> index of its operation
-    deleted: list[tuple[Bounds, int]] = []  # with its index; conflicts with later puts
+    # Each deleted range has the index of its operation, and conflicts with puts of a higher index.
+    deleted: list[tuple[Bounds, int]] = []
     for index, each in enumerate(operations):
         keys = set()
         if (request := each.request_delete_range) is not None:
             deleted.append((Bounds(request.key, request.range_end or request.key + b"\0"), -1))
         elif each.request_put is not None:
             keys = {each.request_put.key}
-            index = len(operations)  # after all nested ones
+            # A direct put gets the highest index, so that it conflicts with every nested deletion.
+            index = len(operations)
         elif each.request_txn is not None:
             for branch in (each.request_txn.success, each.request_txn.failure):
                 inner, ranges = written_keys(branch)
@@ -346,13 +351,15 @@ class Plan:
             row = next(pin.scan(b"", *bounds(key, b""), part=Part.ROWS), None)
             self.current_rows[key] = row
             self.count_read(0 if row is None else len(row[ROW_VALUE]))
-        for lease in {put.lease for put in puts}:  # a missing lease is reported first
+        # The leases are looked up now, because a missing lease is reported before other errors.
+        for lease in {put.lease for put in puts}:
             if lease > 0 and await granted(self.engine, lease) is None:
                 self.missing_leases.add(lease)
         for request in ranges:
             try:
                 self.historical[id(request)] = await self.read_historical(pin, request)
-            except (EtcdError, CompactedError) as error:  # raised only if this branch is taken
+            except (EtcdError, CompactedError) as error:
+                # The error is kept, and raised only if the branch with this read is taken.
                 self.historical[id(request)] = to_etcd_error(error)
 
     async def read_historical(self, pin: Pin, request: RangeRequest) -> RangeResponse:
@@ -409,7 +416,8 @@ class Plan:
             if error.outcome == "NOT_A_NUMBER" and self.failing:
                 raise await self.nested_error(txn) from None
             raise
-        if found.results is None:  # a retry: the first attempt's reads are lost
+        if found.results is None:
+            # The request was a retry, and what its first attempt read is lost.
             raise failure("OUTCOME_UNKNOWN")
         succeeded, values = found.succeeded, found.results
         if self.current_rows:
@@ -465,7 +473,8 @@ class Plan:
                 elif each.request_delete_range is not None:
                     native, read = delete(each.request_delete_range)
                 else:
-                    assert each.request_txn is not None  # see `check_operation`
+                    # `check_operation` has rejected operations of no known kind.
+                    assert each.request_txn is not None
                     native, read = self.nested(each.request_txn)
                 branch.native.extend(native)
                 branch.reads.append(read)
@@ -515,7 +524,8 @@ class Plan:
         value, lease = request.value, request.lease
         if request.ignore_value or request.ignore_lease:
             row = self.current_rows[request.key]
-            assert row is not None  # see `check`
+            # `check` has rejected such a put if its key is missing.
+            assert row is not None
             value = row[ROW_VALUE] if request.ignore_value else value
             lease = row[ROW_LEASE] if request.ignore_lease else lease
         native: list[Native] = [
@@ -606,7 +616,8 @@ def delete(request: DeleteRangeRequest) -> tuple[list[Native], Read]:
         deleted = int(next(results.values))
         if request.range_end:
             incidents.note_deletion(deleted, incidents.describe_range(None, *span))
-        if len(before) > deleted:  # lock keys are not deleted
+        if len(before) > deleted:
+            # A range deletion leaves the keys of locks in place, so they are not reported.
             before = [row for row in before if not is_lock_key(row[ROW_KEY], row[ROW_LEASE])]
         return {
             "response_delete_range": {
@@ -638,12 +649,14 @@ def comparison(request: Compare) -> list[Native]:
         BY_MOD: ("revision", request.mod_revision),
         BY_LEASE: ("lease", request.lease),
     }[request.target]
-    if span.empty or number < 0:  # same result as for a missing key, whose fields are 0
+    # The result is then the same as for a missing key, whose fields are all 0.
+    if span.empty or number < 0:
         holds = {EQUAL: number == 0, NOT_EQUAL: number != 0, GREATER: number < 0, LESS: number > 0}
         return [] if holds[result] else [NEVER]
     if name in ("created", "revision") and number > 0:
         number -= 1
-        if number == 0:  # no key is at revision 1
+        if number == 0:
+            # The request compares with etcd's revision 1, at which no key is ever written.
             if result in (EQUAL, NOT_EQUAL):
                 return [NEVER] if result == EQUAL else []
             result = GREATER if result == GREATER else EQUAL

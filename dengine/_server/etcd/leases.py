@@ -40,7 +40,7 @@ MIN_TTL_S = 2  # etcd's minimum TTL with its default settings
 MAX_TTL_S = 9_000_000_000
 PAGE = 10_000
 MAX_KEYS = 10_000  # per lease: LEASE_KEYS in store/leases
-ID_BYTES = 40  # of memory
+ID_BYTES = 40  # memory that one lease ID takes
 
 
 async def granted(engine: LocalEngine, id: int) -> int | None:

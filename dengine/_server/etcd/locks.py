@@ -70,7 +70,8 @@ class Locks:
         check_put(len(key), len(value), self.limits.key_bytes, self.limits.value_bytes)
         prefix = request.name + b"/"
         put = {"put": {"key": key, "value": value, "lease": lease}}
-        # A retry finds the key of an earlier request. It writes it again, so that `leave` can tell.
+        # A retry finds the key of an earlier request. It writes the key again, so that `leave` can
+        # tell from the version that several requests share it.
         join = writes.txn([{"key": key, "version": 0}], [put], [put, {"entry": {"key": key}}])
         write = writes.Write(await restricted(self.engine, caller, join.command), lambda raw: raw)
         while True:
@@ -88,7 +89,8 @@ class Locks:
             except LeaseLostError:
                 raise await attach_error(self.engine, [lease]) from None
             except UnavailableError:
-                remove = not request.lease  # otherwise it keeps its place for a retry
+                # If the client has its own lease, the key keeps its place in the queue for a retry.
+                remove = not request.lease
                 raise
             finally:
                 if remove and request.lease:  # the client left, or the wait failed
@@ -97,7 +99,8 @@ class Locks:
                     self.engine.delete(key).add_done_callback(lambda done: done.exception())
                 if not commit.done():
                     commit.add_done_callback(lambda done: done.cancelled() or done.exception())
-                del commit  # its exception refers to this frame
+                # The future's exception refers to this frame, which would make a reference cycle.
+                del commit
 
     def leave(
         self, prefix: bytes, key: bytes, has_waited: bool, commit: asyncio.Future[writes.TxnResult]
@@ -143,10 +146,12 @@ class Locks:
             queue.leave(key, first)
             if not queue.waiters:
                 queue.task.cancel()
-                del queue.task  # its CancelledError will refer to the queue
+                # The task's CancelledError will refer to the queue, making a reference cycle.
+                del queue.task
                 if self.queues.get(prefix) is queue:
                     del self.queues[prefix]
-        pin = await node_api.pin(self.engine, "linearizable")  # the queue may lag behind
+        # The queue may lag behind the store, so a linearizable read confirms the key.
+        pin = await node_api.pin(self.engine, "linearizable")
         row = next(pin.scan(b"", key, key + b"\0", part=Part.ROWS), None)
         return created if row is not None and row[ROW_CREATE_REVISION] == created else 0
 

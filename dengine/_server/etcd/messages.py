@@ -357,7 +357,7 @@ class MemberListRequest(Request):
 class MemberListCall(Request):
     """Replaces a MemberListRequest, whose response depends on the client's connection."""
 
-    secure: bool  # it uses TLS
+    secure: bool  # the connection uses TLS
 
 
 class Member(TypedDict, total=False):

@@ -61,8 +61,10 @@ MAINTENANCE = "/etcdserverpb.Maintenance"
 ELECTION = "/v3electionpb.Election"
 # How many calls that may read many keys run at once. Further ones wait, which bounds the memory.
 AT_ONCE = {"Range": 16, "Txn": 256, "DeleteRange": 256, "LeaseLeases": 4, "LeaseTimeToLive": 64}
-REPEATABLE = frozenset(("Range", "Leader", "LeaseLeases", "LeaseTimeToLive"))  # they only read
-WAIT_S = 30.0  # for memory; long, since few etcd clients retry
+# These calls only read, so they can be run again.
+REPEATABLE = frozenset(("Range", "Leader", "LeaseLeases", "LeaseTimeToLive"))
+# A call waits this long for memory. The wait is long because few etcd clients retry.
+WAIT_S = 30.0
 
 
 class Kind(Enum):
@@ -82,7 +84,7 @@ class Method:
     json_path: str
     handler: Callable[..., Any] | None = None  # REPEATED: takes a list, and yields the responses
     kind: Kind = Kind.UNARY
-    message: str = ""  # if it differs from `name`
+    message: str = ""  # the name of its messages, if that differs from `name`
 
     def __post_init__(self) -> None:
         self.grpc_path = f"{self.service}/{self.name}"

@@ -29,7 +29,8 @@ if TYPE_CHECKING:
 def authorize_range(
     caller: Caller, request: RangeRequest | DeleteRangeRequest | Compare, operation: str = "items"
 ) -> None:
-    if request.key or request.range_end:  # otherwise validation rejects it
+    # A request without a key needs no check, because validation rejects it.
+    if request.key or request.range_end:
         span = bounds(request.key or b"\0", request.range_end)
         authorize(caller, operation, start=span.low, end=span.high)
 
@@ -65,7 +66,8 @@ def authorize_lock(caller: Caller, request: LockRequest | CampaignRequest) -> No
 
 
 def authorize_leader(caller: Caller, request: ProclaimRequest | ResignRequest) -> None:
-    if request.leader is not None:  # otherwise validation rejects it
+    # A request without a leader needs no check, because validation rejects it.
+    if request.leader is not None:
         authorize(caller, "lock", request.leader.key)
 
 
@@ -74,7 +76,7 @@ def authorize_watch(caller: Caller, create: WatchCreateRequest) -> None:
     authorize(caller, "watch", start=span.low, end=span.high)
 
 
-# By message, for the routes that leave the keys to their handler.
+# These are the permission checks, by message, for the routes whose rule does not check the keys.
 CHECKS: dict[str, Callable[[Caller, Any], None]] = {
     "Range": authorize_range,
     "Put": authorize_put,

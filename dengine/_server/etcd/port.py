@@ -113,7 +113,8 @@ class EtcdPort(Collector):
         why = NO_GRPC if self.grpc is None else TOO_MANY
         line = f"refused a gRPC client: {why}; it was at {address_of(transport)}"
         self.limiter.warn(logger, why, line)
-        with suppress(RuntimeError):  # the HTTP server has already refused it
+        # Writing raises RuntimeError if the HTTP server has already refused the connection.
+        with suppress(RuntimeError):
             transport.write(refusal(why))
         transport.close()
         return None

@@ -92,7 +92,8 @@ def key_value(row: PartialRow, *, with_value: bool = True) -> KeyValue:
     key, value, mod_revision, create_revision, version, lease = row
     return {
         "key": key,
-        "create_revision": create_revision + 1,  # `to_etcd`, without a call for each row
+        # `to_etcd` is inlined here, to save the calls for each row.
+        "create_revision": create_revision + 1,
         "mod_revision": mod_revision + 1,
         "version": version,
         "value": value if with_value and value is not None else b"",
@@ -148,7 +149,8 @@ async def select(
         return {"count": count}
     if not (has_filters(request) or request.sort_target != KEY or request.sort_order == DESCEND):
         return range_fields(request, view.rows(min(BATCH, limit or BATCH)), count, count)
-    runs: list[list[PartialRow]] = []  # sorted runs, without the values that `pin` has
+    # Each run is sorted. Its rows omit the values that can be read from `pin` later.
+    runs: list[list[PartialRow]] = []
     for rows in view.batches(limit):
         runs.append(
             [
@@ -204,7 +206,7 @@ class View:
     """A range of a pinned store, as it is or, after `rewind`, as it was."""
 
     def __init__(self, pin: Pin, span: Bounds, hold: Hold | None = None) -> None:
-        self.hold = hold  # of the response that keeps these rows
+        self.hold = hold  # the memory of the response that keeps these rows
         self.pin = pin
         self.span = span
         self.past: history.Rewind | None = None
@@ -256,7 +258,8 @@ class View:
         scan = self.pin.scan(b"", *self.span, part=ROWS)
         replaced = heapq.merge(*self.replaced)
         old = next(replaced, None)
-        while old or not scan.ended:  # all keys of the range may have been deleted since
+        # Old rows may remain after the scan has ended, as when all keys have since been deleted.
+        while old or not scan.ended:
             rows = (
                 scan.take(at_once, BATCH_BYTES)
                 if self.past is None

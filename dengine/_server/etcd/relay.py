@@ -19,7 +19,7 @@ from dengine._server.etcd.errors import UNAVAILABLE, EtcdError
 
 # Headers that describe one HTTP/1.1 connection, or how a body is sent over it.
 HOP_BY_HOP = (b"connection", b"transfer-encoding", b"expect", b"upgrade")
-LINGER_S = 1.0  # for the rest of a request that was refused
+LINGER_S = 1.0  # how long to wait for the rest of a request that was refused
 LINE_BREAK = re.compile(b"[\r\n]")
 
 
@@ -50,17 +50,20 @@ class Relay(asyncio.Transport):
             finally:
                 self.protocol.connection_lost(None)
         finally:
-            self.parser = None  # it refers back to this object
+            # The parser refers back to this object, which would make a reference cycle.
+            self.parser = None
         if not self.complete:
             raise EtcdError(UNAVAILABLE, "the response is incomplete")
-        with suppress(TimeoutError):  # curl drops a response that ends its upload
+        # Read the rest of the request, because curl drops a response that cuts its upload short.
+        with suppress(TimeoutError):
             async with asyncio.timeout(LINGER_S):
                 while not self.stream.ended:
                     self.read()
                     await self.call.changed()
 
     def read(self) -> bytes:
-        self.call.connection.mark()  # to send the new window
+        # Reading opens the flow-control window, which a flush reports to the client.
+        self.call.connection.mark()
         return self.stream.read_body()
 
     def request_lines(self) -> list[bytes]:

@@ -21,7 +21,8 @@ class Slots:
         try:
             await waiter
         except asyncio.CancelledError:
-            if not waiter.cancelled():  # it had already been given the slot
+            if not waiter.cancelled():
+                # The call was cancelled after it had been given a slot, so the slot is passed on.
                 self.release()
             raise
 

@@ -51,7 +51,7 @@ FRAGMENT_BYTES = 3 << 19  # of events per response, if the watch allows fragment
 EVENT_BYTES = 128  # encoded, at most, without keys and values
 REQUESTS = 32  # requests that a stream handles without yielding to the loop
 CHECKS = 2  # ranges checked at once for watches that start before the history
-ATTEMPTS = 3  # of such a check, during which the history may move on
+ATTEMPTS = 3  # attempts at such a check, as the history may move on during one
 PROGRESS_S = 5.0  # idle time before a progress notification, if requested
 EMPTY = "mvcc: watcher range is empty"
 DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
@@ -78,8 +78,10 @@ class Watch:
         span = bounds(create.key or b"\0", create.range_end)
         since = revision if create.start_revision <= 0 else since_for(create.start_revision)
         self.sent = since = max(0, min(since, revision))
-        self.is_behind = bool(create.range_end) and since < revision  # so a response may be large
-        self.compacted = compacted  # its events have no previous state
+        # A watch of a range that starts in the past may have large responses.
+        self.is_behind = bool(create.range_end) and since < revision
+        # Events at the compacted revision are sent without their previous state.
+        self.compacted = compacted
         oldest = max(compacted, start_after(base) if base else 0)
         self.watcher = None
         if 0 < create.start_revision < oldest:
@@ -205,7 +207,7 @@ class WatchStream:
         self.memory = response_memory()
         self.watches: dict[int, Watch] = {}
         self.numbers = count()
-        self.ready: OrderedDict[Watch, None] = OrderedDict()  # those that may have a response
+        self.ready: OrderedDict[Watch, None] = OrderedDict()  # watches that may have a response
         self.wants_progress = False  # a progress request has not been answered
         self.timer: asyncio.TimerHandle | None = None
         self.timer_expired = False
@@ -243,7 +245,8 @@ class WatchStream:
                         await gate.admit(gate.SMALL)
                     for response in self.work():
                         yield response
-                        del response  # or it would stay in memory until the next one
+                        # The response would otherwise stay in memory until the next one is built.
+                        del response
                     if requests or self.ready or self.woken:
                         await asyncio.sleep(0)
                     else:
@@ -271,7 +274,8 @@ class WatchStream:
             return
         async with self.shared.checks:
             for _ in range(ATTEMPTS):
-                await gate.admit(gate.LARGE)  # first, as the pin must not be older than `base`
+                # Wait for the turn first, because the pin must not be older than `base`.
+                await gate.admit(gate.LARGE)
                 base = history_base(self.engine)
                 if self.shared.operations.deletions.may_have(span, since, base):
                     return
@@ -310,7 +314,8 @@ class WatchStream:
                 for part in fragments(found) if watch.fragment else [found]:
                     yield self.response(watch.number, watch.sent, part)
             if watch.waiter is None or not queue.has_time() or self.memory.is_full():
-                break  # it is catching up, or time or memory is used up
+                # The watch is still catching up, or this turn's time or memory is used up.
+                break
         if self.wants_progress and not self.ready:
             yield from self.progress()
         if self.timer_expired:

@@ -46,12 +46,14 @@ if TYPE_CHECKING:
     from dengine._model.types import Consistency
 
 T = TypeVar("T")
-# For a process that runs a node. One change may wake 10,000 watches, which all allocate objects.
-# But a collection takes up to a microsecond for each, in which a leader sends no heartbeat.
+# These are the garbage collector's thresholds in a process that runs a node. The first is high
+# because one change may wake 10,000 watches, which all allocate objects. It is no higher because a
+# collection takes up to a microsecond per object, during which a leader sends no heartbeat.
 GC_THRESHOLDS = 25_000, 3, 20
 ROWS = Part.ROWS  # looking up a member of an enum is slow
 SMALL, LARGE = SMALL_BYTES, SMALL_BYTES + 1  # for work whose size is known only by its kind
-# The requests that have a queue of their own, whatever their size: by their path on any port.
+# Lease renewals and health checks have queues of their own, whatever their size. They are
+# recognized by their path, on any port.
 RENEWALS = (
     "/leases/renew",
     "/v3/lease/keepalive",
@@ -79,9 +81,11 @@ class Queues:
 class Work(Hold):
     """One request at the gate, with the memory of its response."""
 
-    is_stream = False  # its response has begun; the port ends it if its token changes
+    # A stream's response has begun, so it cannot be admitted again. The port ends it if its token
+    # changes.
+    is_stream = False
     caller = UNRESTRICTED  # as admitted
-    current_caller: Callable[[], Caller]  # set with any other `caller`
+    current_caller: Callable[[], Caller]  # set whenever `caller` is restricted
 
     def __init__(self, path: str = "") -> None:
         queues = node_queues()
@@ -171,7 +175,8 @@ async def admit(size: int) -> None:
         await turn
     if work.caller is not UNRESTRICTED:
         work.check_caller()
-    if size > work.uncounted and not work.is_stream:  # which waits for room instead
+    # A stream reserves no memory here, because it waits for room before each of its responses.
+    if size > work.uncounted and not work.is_stream:
         work.reserve(size)
 
 

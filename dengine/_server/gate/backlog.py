@@ -10,8 +10,9 @@ from dengine._core.calls.pacing import SMALL_BYTES, Queue
 from dengine._server.gate import node_queues
 from dengine._server.gate.memory import CHECK_S, Hold, response_memory
 
-STALLED_S = 2.0  # without reading, before an attached process must give up its memory
-TXN_COST_S = 0.0002  # what a large transaction counts for in an iteration
+# An attached process that has not read for this long must give up the memory of its responses.
+STALLED_S = 2.0
+TXN_COST_S = 0.0002  # the time that a large transaction is assumed to take in an iteration
 
 
 class Backlog:

@@ -31,7 +31,7 @@ MANY_DELETES = 100  # in a transaction, which is then logged like a deleted rang
 MAX_CHARS = 200  # of a key or a query
 LINES_PER_MINUTE = 20  # of each kind, for all clients together
 RECENT_S = 60.0  # how long the status page shows a refusal
-# What precedes a key or a lock's name in a path or a query, and that key.
+# This matches what precedes a key or a lock's name in a path or a query, and then that key.
 KEY_IN_TARGET = re.compile(r"(^/(?:kv|item|locks)/|[?&](?:key|start|end|lock)=)((?<=/)[^?]*|[^&]*)")
 
 log = logging.getLogger("dengine.clients")
@@ -41,7 +41,7 @@ class Origin(NamedTuple):
     """Who sent a request."""
 
     method: str  # of HTTP or gRPC
-    token: str  # its name; empty if it has none
+    token: str  # the token's name; empty if the request has none
     address: str
     target: str | bytes = ""  # the path and query of an HTTP request
 
@@ -50,7 +50,7 @@ class Request(Protocol):
     def origin(self) -> Origin: ...
 
 
-current: ContextVar[Request] = audit.request  # that this task is serving
+current: ContextVar[Request] = audit.request  # the request that this task is serving
 ranges: ContextVar[tuple[Request, bytes, bytes | None] | None] = ContextVar("range", default=None)
 
 
@@ -80,7 +80,8 @@ def note_costly(count: int, unit: str = "", origin: Origin | None = None) -> Non
     if origin and (times := due("costly", origin, burst=1)):
         amount = f"{count:,} {unit}" if unit else size(count)
         text = f"costly request, {amount}"
-        if (asked := ranges.get()) and asked[0] is request:  # else the task has inherited it
+        # A range noted for another request was only inherited with the task's context.
+        if (asked := ranges.get()) and asked[0] is request:
             text += f" {describe_range(None, *asked[1:])}"
         report(logging.INFO, origin, text, times)
 
@@ -94,7 +95,8 @@ def note_refusal(code: str, origin: Origin | None = None) -> None:
     """Log a request, by default the current one, if `code` says that it met a limit."""
     if code not in LIMIT_CODES:
         return
-    if not code.endswith("too_large"):  # which concerns only that client
+    # A request that is too large concerns only its client, so the status page does not show it.
+    if not code.endswith("too_large"):
         refusals[code] = time.monotonic()
     if origin is None and (request := current.get(None)):
         origin = request.origin()
@@ -108,7 +110,8 @@ def recent_refusals() -> list[str]:
 
 
 def describe_range(prefix: object = None, start: object = None, end: object = None) -> str:
-    if not prefix and isinstance(start, bytes) and end == prefix_end(start):  # as etcd's clients do
+    # etcd's clients express a prefix as a range, which is shown as a prefix again.
+    if not prefix and isinstance(start, bytes) and end == prefix_end(start):
         prefix, start, end = start, None, None
     parts = [f"with the prefix {quoted(prefix)}"] if prefix else []
     bounds = {"from": start, "up to": end}

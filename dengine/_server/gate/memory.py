@@ -31,7 +31,8 @@ if TYPE_CHECKING:
 MAX_BYTES = 256 << 20
 CHECK_S = 0.01  # between checks for room, while anything waits for it
 WAKES = 256  # streams resumed per check
-FEW_OLD_BYTES = 1 << 20  # of replaced values, which a pin may keep even if memory is full
+# A pin may keep this many bytes of replaced values even if memory is full.
+FEW_OLD_BYTES = 1 << 20
 T = TypeVar("T")
 
 
@@ -107,7 +108,8 @@ class Pins:
 
     def __init__(self) -> None:
         self.status: Callable[[], CoreStatus] | None = None  # the node's, once it serves
-        # By the function that ends the response: the bytes replaced and stored when it began.
+        # For each open response, this holds the bytes replaced and stored when it began. The key is
+        # the function that ends the response.
         self.open: dict[Callable[[], object], tuple[int, int]] = {}
 
     def add(self, end: Callable[[], object]) -> None:
@@ -161,7 +163,7 @@ class Hold:
     """The memory of one response. It is released with the last reference at the latest."""
 
     size = 0
-    uncounted = BUFFERED_BYTES  # up to this size
+    uncounted = BUFFERED_BYTES  # a response up to this size is not counted
     is_final = False  # the request has had its effect, and cannot be repeated
     deadline = 0.0  # in the loop's time; set by the first `wait`
     memory: ResponseMemory  # set while `size` is not 0

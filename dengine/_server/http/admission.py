@@ -80,7 +80,7 @@ class Rule(NamedTuple):
 
 
 PUBLIC, ANY_TOKEN = Rule(0, public=True), Rule(0)
-BY_OPERATION = Rule(0, by_key=True)  # the request names its operations
+BY_OPERATION = Rule(0, by_key=True)  # the handler authorizes the operations in the request
 
 
 class Change(NamedTuple):
@@ -102,7 +102,8 @@ class Admission:
         self.operator_hash = operator_hash
         self.required = required
         self.eventual = eventual
-        self.is_query: Callable[[Request], bool] = lambda _: False  # of a state machine
+        # This tells whether a request calls a query of a state machine.
+        self.is_query: Callable[[Request], bool] = lambda _: False
         self.has_confirmed = False  # since the start
         self.unapplied = [
             Change(index, name.decode(), decode_record(record).certificate)
@@ -158,10 +159,13 @@ class Admission:
     ) -> Response | Problem:
         is_unchecked = request.caller is UNKNOWN_CERTIFICATE and self.lacks_records()
         if is_unchecked and stale and rule == ANY_TOKEN and not self.required:
-            response = handler(request)  # an operator must be able to see why it has no data
+            # The request is served, because an operator must see why the node has no data.
+            response = handler(request)
             return await response if isawaitable(response) else response
         may_be_stale = stale or self.is_stale_read(request)
-        may_be_stale |= request.path == PUTS_PATH  # its handler then refuses every put
+        # POST /puts never waits for a leader. If the tokens may be stale, its handler refuses every
+        # put.
+        may_be_stale |= request.path == PUTS_PATH
         if not (may_be_stale or self.guard.is_current) and request.caller.name:
             may_be_stale = await is_eventual_txn(request)
         caller = await self.identify(request, rule, stale=may_be_stale)

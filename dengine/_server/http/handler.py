@@ -37,10 +37,11 @@ from dengine._server.gate.incidents import Origin, quoted_target
 from dengine.errors import Error, PartialWriteError, RequestError, TooLargeError
 
 KEY = re.compile(r"[!-~]{1,255}")
-PUTS_PATH = "/puts"  # its Idempotency-Keys are in the body, and it never waits for a leader
+# This route has its Idempotency-Keys in the body, and never waits for a leader.
+PUTS_PATH = "/puts"
 MAX_JSON_VALUES = 250_000  # per body: 25 for each operation of the largest transaction
 INLINE_BYTES = 64 << 10  # JSON up to this size is processed on the event loop, in a few ms
-LARGE_BYTES = 1 << 20  # of a value
+LARGE_BYTES = 1 << 20  # a binary value above this size is sent in base64
 LINES = "application/x-ndjson"
 POLICIES: dict[bytes, Consistency] = {name.encode(): name for name in CONSISTENCIES}
 T = TypeVar("T")
@@ -59,7 +60,8 @@ class Request(msgspec.Struct, frozen=True):
     secure: bool = False  # its connection uses TLS
 
     def __repr__(self) -> str:
-        return f"<Request {self.method} {quoted_target(self.path)}>"  # a header has the token
+        # The headers are left out, because one of them holds the token.
+        return f"<Request {self.method} {quoted_target(self.path)}>"
 
     def origin(self) -> Origin:
         target = f"{self.path}?{self.query}" if self.query else self.path
@@ -86,7 +88,8 @@ class Response(msgspec.Struct, frozen=True):
     size: int | None = None  # length of a stream in bytes, if known
     endless: bool = False  # a stream that runs until the client leaves or the server stops
     head_first: bool = False  # send a stream's headers at once, not with its first piece
-    # The calls that a client combined in the request, by the metrics' route, status and code.
+    # This counts the calls that a client combined in the request, by the labels of the request
+    # metrics: route, status and code.
     calls: Mapping[tuple[str, int, str], int] = {}
     audited: Mapping[str, object] = {}  # further fields for the audit log
 
@@ -115,7 +118,8 @@ def check_json_size(body: bytes) -> None:
         return
     if b"\\" in body:
         body = body.replace(b"\\\\", b"").replace(b'\\"', b"")
-    parts = body.split(b'"', 4 * MAX_JSON_VALUES)  # a field has up to two strings
+    # Each value may have two strings, its name and itself, and so up to four quotation marks.
+    parts = body.split(b'"', 4 * MAX_JSON_VALUES)
     structure = b"".join(parts[::2])
     if len(parts) > 4 * MAX_JSON_VALUES or sum(map(structure.count, b",[{")) > MAX_JSON_VALUES:
         raise TooLargeError(f"the JSON has more than {MAX_JSON_VALUES} values; split the request")
@@ -185,7 +189,8 @@ def not_allowed(allowed: str, advice: str = "") -> Response:
 def error_response(error: Error, code: str) -> Response:
     """Return the problem response for an error, from the outcome table. A RequestError without a
     row there becomes a 400 with the given `code`."""
-    if isinstance(error, PartialWriteError):  # unlike after a 504, nobody should retry at once
+    # A partial write gets 500 rather than 504, because nobody should retry it at once.
+    if isinstance(error, PartialWriteError):
         why = OUTCOMES.get(getattr(error.__cause__, "outcome", ""), OUTCOMES["BAD_REQUEST"]).code
         detail = f"{sentence(str(error))}."
         return problem_response(detail, "partial_write", 500, cause=why, count=error.count)

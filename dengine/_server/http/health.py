@@ -90,7 +90,7 @@ class Health:
         self.engine = engine  # for routes that write
         self.access_required = admission.required
         self.metrics = Metrics(node, http)
-        self.stopping = False  # if set, of the checks only /health returns 200
+        self.stopping = False  # once set, /health is the only check that returns 200
         self.page = Page(self.overview, lambda: self.stopping)
         table = protected(HEALTH, self.routes(), admission)
         for path in ("/", "/page/live"):
@@ -106,7 +106,7 @@ class Health:
             header_timeout_ms=TIMEOUT_MS,
             stalled_timeout_ms=STALLED_MS,
             max_header_bytes=REQUEST_BYTES,
-            # The limit on the whole request applies before any of these.
+            # The limit on the whole request is reached before any of the following limits.
             max_line_bytes=REQUEST_BYTES,
             max_headers=REQUEST_BYTES,
             max_body_bytes=1 << 62,

@@ -31,7 +31,7 @@ may take two minutes.
 from typing import NamedTuple
 
 HANDSHAKES = 1  # SYN-ACK retries, so that a half-open connection expires after 3 s
-TICK_MS = 1_500  # by which the replicated time of a healthy node can be behind
+TICK_MS = 1_500  # how far the replicated time of a healthy node can be behind
 
 
 class Timeouts(NamedTuple):

@@ -41,8 +41,9 @@ if TYPE_CHECKING:
     from dengine._core.calls.engine import LocalEngine
     from dengine.config._schema import Config
 
-POLL_S = 0.1  # on a node that keeps no history for watches
-LAST_READ_S = 0.25  # at least, after a wait; the proxies allow 0.5 s beyond the request timeout
+POLL_S = 0.1  # between reads, on a node that keeps no history for watches
+# The read after a wait gets at least this long. The proxies allow 0.5 s beyond the request timeout.
+LAST_READ_S = 0.25
 QUEUED = (
     "The lock has another holder or an earlier waiter. The lease keeps its place in the queue: "
     "repeat the request to go on waiting, or revoke the lease to give up."
@@ -101,11 +102,13 @@ class Locks:
         while True:
             left = max(deadline - now(), LAST_READ_S)
             token, (ahead, since, is_orphan) = await self.find(name, key, lease, left)
-            self.check(request, name, key, owner)  # each time, as the token may be revoked
+            # The permission is checked in every round, because the token may have been revoked.
+            self.check(request, name, key, owner)
             if ahead is None:
                 try:
                     await self.enqueue(request, key, owner, lease)
-                except LeaseLostError:  # not 409, which asks the caller to go on waiting
+                except LeaseLostError:
+                    # The status must not be 409, which would tell the caller to go on waiting.
                     return missing("lease", self.engine)
             elif not ahead:
                 return Response(msgspec.json.encode(Holder(token)), headers=revision(self.engine))

@@ -45,7 +45,8 @@ class Machines:
     def __init__(self, engine: LocalEngine, runner: AsyncRunner) -> None:
         self.engine = engine
         self.runner = runner
-        self.sizes: dict[tuple[str, str], int] = {}  # of each method's last result, as an estimate
+        # The size of each method's last result serves as an estimate for the next.
+        self.sizes: dict[tuple[str, str], int] = {}
 
     def all(self, _: Request) -> Response:
         """List the machines with their methods and parameters."""
@@ -94,14 +95,17 @@ class Machines:
         except Refused as error:
             return problem_response(str(error), "refused", 406, revision(self.engine))
         except ResultError as error:
-            if packed or error._plain is None:  # only a client that names the class asks for that
+            # Only a client that names the result's class asks for MessagePack. Others get the
+            # result's plain form, if it has one.
+            if packed or error._plain is None:
                 return problem_response(f"{sentence(str(error))}.", "no_json", 500)
             result = msgspec.msgpack.decode(error._plain)
         except Error as error:
             summary = getattr(error, "summary", None)  # set for an exception in a query
             return error_response(error if summary is None else RequestError(summary), "bad_call")
         work.is_final = changes
-        await gate.admit(gate.SMALL)  # the result holds memory, so it waits behind no large read
+        # The result already holds memory, so it must not wait behind large reads.
+        await gate.admit(gate.SMALL)
         try:
             found = {"result": result}
             body = (
@@ -118,7 +122,8 @@ class Machines:
         self.sizes[machine, name] = len(body)
         if not changes:
             work.reserve(len(body))
-        elif work.keep([body]) is None:  # a retry with its Idempotency-Key can get it
+        elif work.keep([body]) is None:
+            # The result is dropped, but a retry with the same Idempotency-Key can fetch it.
             what = "this node has no memory for the command's result"
             return error_response(failure("OUTCOME_UNKNOWN", what=what), "bad_call")
         return Response(

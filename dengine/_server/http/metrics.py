@@ -48,8 +48,9 @@ GAUGES = {
     "level": "Cluster version.",
 }
 
-# The `counters` of node/status: COUNTERS are totals since the process started, and CURRENT are
-# gauges. One without a row is not exported, which tests/http/test_metric_tables.py reports.
+# These tables describe the `counters` of node/status. COUNTERS are totals since the process
+# started, and CURRENT are gauges. A counter that is in neither table is not exported, and
+# tests/http/test_metric_tables.py reports it.
 COUNTERS = {
     "turns": "Steps of the node's loop.",
     "turns_blocked": "Steps of the node's loop that waited more than 10 ms for the disk.",

@@ -192,7 +192,8 @@ SCHEMAS = {
     },
     "ResultDeleted": {
         "description": "Whether `delete` found its key, or how many keys `delete_range` deleted.",
-        "anyOf": [NUMBER, BOOL],  # in this order, as Jackson reads any number as a boolean too
+        # The number comes first, because Jackson reads any number as a boolean too.
+        "anyOf": [NUMBER, BOOL],
     },
     "ResultValue": {
         "description": "The text that `get` or `entry` read, or the sum after `add`.",
@@ -286,7 +287,7 @@ def document(operations: Mapping[str, Operation]) -> bytes:
 
 def portable(schema: Spec) -> Spec:
     """Rewrite msgspec's schema of a field so that generators give it a plain type of full width."""
-    # A default makes a field required in TypeScript.
+    # The default is dropped, because it would make the field required in TypeScript.
     schema = {name: value for name, value in schema.items() if name != "default"}
     match schema:
         case {"anyOf": [dict(other), {"type": "null"}], **rest}:

@@ -18,12 +18,14 @@ from dengine._model.outcomes import Operations, PackedOperations
 from dengine._server.http.handler import body_of
 from dengine.errors import RequestError
 
-WHOLE_BYTES = 4 << 20  # of the values in a response; with more, it is streamed
+# A response whose values have more bytes than this is streamed.
+WHOLE_BYTES = 4 << 20
 ONE, FEW, MANY = (msgspec.Meta(max_length=count) for count in (1, 8, MAX_KEYS))
 Relation = Annotated[dict[str, int], ONE]
 Fields = Annotated[dict[str, bytes | int | float | Relation | None], FEW]
 Operation = Annotated[dict[str, Fields], ONE]
-# The length is a constraint, as msgspec 0.23 crashes on a fixed tuple beside a bounded dict.
+# The length is given as a constraint rather than by a fixed tuple, because msgspec 0.23 crashes on
+# a fixed tuple in a union with a bounded dict.
 Pair = Annotated[tuple[bytes | int | None, ...], msgspec.Meta(min_length=2, max_length=2)]
 
 
@@ -56,5 +58,6 @@ def values_of(rows: list[Any]) -> bytes | AsyncGenerator[bytes, None]:
     revisions = [row[2] if row else 0 for row in rows]
     if sum(map(len, filter(None, values))) <= WHOLE_BYTES:
         return encode((values, revisions))
-    headers = b"\x92\xdd" + len(values).to_bytes(4)  # of the outer array, and of the first one
+    # These are the MessagePack headers of the outer array and of the array of values.
+    headers = b"\x92\xdd" + len(values).to_bytes(4)
     return body_of(chain([headers], map(encode, values), [encode(revisions)]))

@@ -26,7 +26,8 @@ if TYPE_CHECKING:
     from dengine.config._schema import Limits
 
 MAX_PUTS = 50
-MAX_BODY_BYTES = 1 << 20  # so that decoding it never blocks the event loop
+# The body is kept small, so that decoding it never blocks the event loop.
+MAX_BODY_BYTES = 1 << 20
 
 
 class GroupedPut(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -74,7 +75,8 @@ class Puts:
             raise RequestError(f"invalid puts: {str(error)[:200]}; nothing was changed") from None
         if not all(map(KEY.fullmatch, [put.idempotency_key for put in puts])):
             raise RequestError("an idempotency_key must have 1 to 255 visible ASCII characters")
-        # The caller would not wait for long, and so get an unknown outcome in place of a refusal.
+        # The puts are refused at once rather than wait for a leader. The caller would soon stop
+        # waiting, and would then have an unknown outcome instead of a refusal.
         may_be_revoked = request.caller is not UNRESTRICTED and not self.guard.is_current
         if may_be_revoked or not can_propose(self.engine):
             return response_for(["PROPOSED_NOTHING"] * len(puts), echoed)

@@ -81,7 +81,8 @@ async def get_range(engine: LocalEngine, request: Request) -> Response | Problem
     except Error as error:
         return problem_of(error)
     export = None
-    if query.export:  # writes may have been applied since that pin was taken
+    if query.export:
+        # An export needs a new pin, because writes may have been applied since the first one.
         pin, export = node_api.pin_now(engine), Export(node_api.driver_of(engine))
         scan = scan_of(pin)
     headers = {"Vary": "Accept", "Dengine-Revision": str(pin.revision)}
@@ -106,7 +107,8 @@ async def stream(
     """Yield one line per item, then a last line with the revision and the next key, if any."""
     pinned = PinnedScan(scan, PIN_S, export)
     try:
-        yield first.pop()  # in a list, so that it is freed once it is written
+        # The first piece comes in a list, so that it can be freed once it is written.
+        yield first.pop()
         while not (scan.ended or pinned.released):
             yield listing.lines(scan, MAX_PAGE_ITEMS, PIECE, export)
         pinned.end()
@@ -198,7 +200,8 @@ def parse_query(request: Request) -> RangeQuery:
         raise RequestError("keys=1 and count=1 cannot be combined")
     skip_locks = "skip_locks" in fields and flag("skip_locks", fields)
     limit = number("limit", fields, MAX_PAGE_ITEMS if not (lines or count) else 10**18)
-    if lines and not export and (limit or 0) <= MAX_PAGE_ITEMS:  # a page would do as well
+    # If one page can hold the result, the client's preference decides between page and lines.
+    if lines and not export and (limit or 0) <= MAX_PAGE_ITEMS:
         lines = prefers(accept.encode("latin-1"), LINES.encode())
     if limit is None and not (lines or count):
         limit = PAGE_ITEMS

@@ -30,8 +30,8 @@ INTERNAL_ERROR = problem_response(
     "internal_error",
     500,
 )
-WRITE_BYTES = 2 * BUFFERED_BYTES  # at once; more than a stream's usual piece
-WAIT_S = 1.0  # for memory; then the client is told to retry
+WRITE_BYTES = 2 * BUFFERED_BYTES  # bytes written at once; more than a stream's usual piece
+WAIT_S = 1.0  # how long a request waits for memory before the client is told to retry
 
 logger = logging.getLogger("dengine.http")
 
@@ -46,18 +46,21 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
             "idempotency-key" in request.headers or request.path == PUTS_PATH
         ):
             write_expires_ms.set(writer.expires_ms)
-        if (turn := work.turn(size := len(request.body))) is not None:  # before checking deadlines
+        # The turn comes first, so that the deadlines are checked after the wait.
+        if (turn := work.turn(size := len(request.body))) is not None:
             await turn
             if writer.refuse_if_expired():
                 return None
         if size > incidents.COSTLY_BYTES:
             incidents.note_size(size)
-        while True:  # as in `Hold.run`, which would add two coroutines to every request
+        # This loop inlines `Hold.run`, which would add two coroutines to every request.
+        while True:
             if is_keyed and writer.is_late:
                 return writer.send_problem(Problem.PROPOSED_NOTHING)  # see idempotency.py
             try:
                 response = handler(request)
-                if type(response) is CoroutineType or isawaitable(response):  # the first is faster
+                # The test of the type is a faster way to recognize the usual case.
+                if type(response) is CoroutineType or isawaitable(response):
                     response = await response
                 if not isinstance(response, Response):
                     incidents.note_refusal(title(response)[1])
@@ -72,7 +75,8 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
                 break
             except NoRoom as error:
                 size = error.size
-                response = Problem.TOO_BUSY  # frees the body
+                # Replacing the response frees its body during the wait.
+                response = Problem.TOO_BUSY
             await work.wait(size, WAIT_S)
         work.is_stream = True
         await send_long(writer, response)
@@ -111,7 +115,8 @@ async def send_long(writer: ResponseWriter, response: Response) -> None:
         try:
             await write_large(writer, response.body, head_of(writer, response, len(response.body)))
             writer.end(b"", response.status, response.code)
-        finally:  # so that the client does not wait for it
+        finally:
+            # The size is logged last, so that the client does not wait for the logging.
             incidents.note_size(len(response.body))
 
 
@@ -119,11 +124,13 @@ async def write_large(writer: ResponseWriter, data: bytes, head: bytes = b"") ->
     """Write as the client reads, since what the transport buffers is not counted."""
     view = memoryview(data)
     for at in range(0, len(data), WRITE_BYTES):
-        writer.write(head + view[at : at + WRITE_BYTES])  # a copy, or it would keep all of `data`
+        # The transport gets a copy, because a view would keep all of `data` in memory.
+        writer.write(head + view[at : at + WRITE_BYTES])
         head = b""
         if (writable := writer.writable()) is not None:
             await writable
-            await gate.admit(gate.SMALL)  # sending frees memory, which others may be waiting for
+            # Sending counts as small work, since it frees memory that others may be waiting for.
+            await gate.admit(gate.SMALL)
 
 
 async def stream(
@@ -190,7 +197,8 @@ async def write_pieces(
             continue
         if writable is not None:
             await writable
-        # An endless stream waits for room itself, and results are freed only by sending them.
+        # Two kinds of response do not wait for room here. An endless stream does so itself, and the
+        # results of a final request are freed only by sending them.
         if not (response.endless or work.is_final):
             await memory.room(work.size)
         await gate.step(min(size, gate.SMALL) if is_urgent else size)
@@ -203,7 +211,8 @@ async def write_counted(writer: ResponseWriter, piece: bytes) -> None:
     hold = Hold()
     hold.set(len(piece))
     try:
-        await gate.admit(gate.SMALL)  # many streams can get their pieces in one iteration
+        # Wait for a turn, because many streams can get their pieces in the same iteration.
+        await gate.admit(gate.SMALL)
         await write_large(writer, piece)
     except asyncio.CancelledError:  # the stream cannot end in the middle of a chunk
         writer.abort()

@@ -31,7 +31,8 @@ class Routes:
         audited: Callable[[str, str, Handler], Handler] | None = None,
     ) -> None:
         self.table = table
-        self.admission = admission  # for 404 and 405; the table's handlers have their own
+        # This admits requests that get 404 or 405. The table's handlers do their own admission.
+        self.admission = admission
         self.audited = audited  # wraps a handler with audit logging
         self.missing = missing  # for unknown paths; None leaves them to compiled code
 
@@ -49,7 +50,8 @@ class Routes:
 
     def handler(self, method: str, path: str) -> Handler | None:
         methods = self.table.get(path)
-        while methods is None and (at := path.rfind("/", 1, -1)) > 0:  # / matches only itself
+        # The search stops before "/", because that path matches only itself.
+        while methods is None and (at := path.rfind("/", 1, -1)) > 0:
             path = path[: at + 1]
             methods = self.table.get(path)
         if methods is None:

@@ -195,7 +195,8 @@ class Tokens:
         For a certificate, that entry is its marker, which a node of release 0.10 would not write
         when it revokes the token. Otherwise it deletes a name that no record has.
         """
-        with suppress(Error):  # the change itself has succeeded
+        # A failure is not reported, because the change itself has succeeded.
+        with suppress(Error):
             if certificate:
                 await tokens.create(self.engine, *marker_for(certificate), timeout=FOLLOW_UP_S)
             else:

@@ -59,9 +59,11 @@ if TYPE_CHECKING:
 
 NO_KEY = 404, OUTCOMES["NO_KEY"].code
 MAX_COMMIT_S = 5.0  # the rest of a longer commit counts as a pause of the process
-INLINE_PACKED_BYTES = 2 << 20  # these take about as long as INLINE_BYTES of JSON
+# A packed body of this size takes about as long to parse as INLINE_BYTES of JSON.
+INLINE_PACKED_BYTES = 2 << 20
 BOUNDS = ("prefix", "start", "end", "limit")
-USUAL_QUERIES: dict[str, Consistency] = {  # quicker than `parse_query`
+# Looking up the usual query strings is quicker than calling `parse_query`.
+USUAL_QUERIES: dict[str, Consistency] = {
     "": "linearizable",
     **{f"consistency={name}": name for name in CONSISTENCIES},
 }
@@ -70,7 +72,8 @@ USUAL_QUERIES: dict[str, Consistency] = {  # quicker than `parse_query`
 async def transact(engine: LocalEngine, limits: Limits, request: Request) -> Response:
     """Serve POST /txn."""
     is_packed = request.headers.get("content-type") == MSGPACK
-    # Checking the permission for each key takes longer than decoding a packed body.
+    # Checking the permission for each key takes longer than decoding a packed body, so only the
+    # body of an administrator, who needs no such checks, is quick to parse.
     is_quick = is_packed and request.caller.permissions & Permission.ADMIN
     try:
         check_conditions(request, "put the condition in `compare` instead")
@@ -80,7 +83,8 @@ async def transact(engine: LocalEngine, limits: Limits, request: Request) -> Res
         else:
             then, otherwise, command = await asyncio.to_thread(parse, request, limits, is_packed)
         if is_read_only(command):
-            idempotency_key(request)  # a retry reads again, but the key must be valid
+            # A retry simply reads again, so the Idempotency-Key is only validated.
+            idempotency_key(request)
             result = await gate.evaluate(engine, consistency, command)
         else:
             result = await commit(engine, request, command)
@@ -91,7 +95,8 @@ async def transact(engine: LocalEngine, limits: Limits, request: Request) -> Res
             return problem_response(f"{sentence(str(error))}.", "transaction_too_large", 413)
         return error_response(error, "bad_json")
     if is_packed and result.succeeded:
-        result = result._replace(results=None)  # nobody needs one for each of many puts
+        # The results are dropped, because the client needs none for each of its many puts.
+        result = result._replace(results=None)
     return response_to(request, then, otherwise, result)
 
 
@@ -145,7 +150,8 @@ async def delete_range(engine: LocalEngine, request: Request) -> Response:
         result = await commit(engine, request, command, len(revisions))
         revisions.append(result.revision)
         counts.append(result.number)
-        if expires_ms := write_expires_ms.get():  # a large range may take any time
+        # A large range may take any time to delete, so each commit extends the deadline.
+        if expires_ms := write_expires_ms.get():
             seconds = min(monotonic() - started, MAX_COMMIT_S)
             write_expires_ms.set(expires_ms + round(seconds * 1000))
         return result.number
@@ -159,7 +165,8 @@ async def delete_range(engine: LocalEngine, request: Request) -> Response:
         deleted = await delete_in_chunks(delete, limit)
     except Error as error:
         return error_response(error, "bad_query")
-    finally:  # also if the client has not waited for the end
+    finally:
+        # The deletion is logged even if the client has not waited for the end.
         incidents.note_deletion(sum(counts))
     return Response(
         encode({"revision": revisions[-1], "deleted": deleted}),

@@ -40,8 +40,9 @@ from dengine.errors import ClosedError, CompactedError, Error, RequestError, Una
 EVENTS = "text/event-stream"
 PIECE = 64 << 10  # bytes of an event written at once
 HEARTBEAT_S = 3.0  # idle streams report their revision this often, so proxies keep them
-HISTORY_FRACTION = 0.25  # and whenever this much of the history has been filled
-TICK_S = 0.1  # between checks of both
+# Idle streams also report whenever this fraction of the history has been filled.
+HISTORY_FRACTION = 0.25
+TICK_S = 0.1  # between checks whether a report is due
 LAST_EVENT_ID = "last-event-id"
 PARAMETERS = ("key", "prefix", "start", "end", "since", "previous")
 
@@ -64,10 +65,11 @@ class WatchHandler:
         self.engine = engine
         self.limit = limit
         self.heartbeats = Heartbeats(engine, beat_s)
-        # Hashes of the query and last ID of streams that ended with `compacted`. An EventSource
-        # keeps reconnecting with both until it gets an error status.
+        # These are hashes of the query and last ID of streams that ended with `compacted`. An
+        # EventSource keeps reconnecting with the same query and ID until it gets an error status.
         self.ended: deque[int] = deque(maxlen=limit)
-        self.last: tuple[Event | None, bool, bytes] = None, False, b""  # shared by streams
+        # The last encoded event is kept, so that streams can share its text.
+        self.last: tuple[Event | None, bool, bytes] = None, False, b""
 
     async def __call__(self, request: Request) -> Response | Problem:
         if hash((request.query, request.headers.get(LAST_EVENT_ID))) in self.ended:
@@ -122,11 +124,14 @@ class WatchHandler:
                 if found is None:
                     await asyncio.sleep(0)
                     continue
-                skipped = not waits and watch.revision > sent  # skipped unrelated changes
+                # A stream that has skipped unrelated changes reports that before its first wait.
+                skipped = not waits and watch.revision > sent
                 waits = True
                 try:
                     is_due = skipped or await self.heartbeats.wait(found)
-                except asyncio.CancelledError:  # the history may start here after a restart
+                except asyncio.CancelledError:
+                    # The position is reported once more, because the history may start here after a
+                    # restart.
                     if watch.revision > sent:
                         yield b"id: %d\n\n" % watch.revision
                     raise
@@ -142,7 +147,8 @@ class WatchHandler:
         except (ClosedError, UnavailableError):  # the client will retry on another node
             return
         finally:
-            hold = None  # a traceback may keep this frame
+            # The memory is released explicitly, because a traceback may keep this frame alive.
+            hold = None
             watch.close()
 
     def size_of(self, event: Event) -> int:
@@ -196,7 +202,8 @@ class Heartbeats:
         if self.newest:
             self.rounds.append(Round(until + self.seconds - 2 * TICK_S, self.newest))
             self.newest = []
-        with suppress(Error):  # the node has stopped, which ends the streams
+        # An Error means that the node has stopped, which ends the streams anyway.
+        with suppress(Error):
             if history.fraction_after(self.engine, self.reported) >= HISTORY_FRACTION:
                 self.reported, _, _, _ = history.position(self.engine)
                 until = inf

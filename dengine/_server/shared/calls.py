@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from dengine._model.types import Consistency
     from dengine._node.node import Node
 
-EVENTS_PER_STEP = 100  # that a watch sends before other work gets to run
+EVENTS_PER_STEP = 100  # events that a watch sends before other work gets to run
 STREAM = object()  # the result of a call that sends its own messages
 _until_exit: list[int] = []  # connections whose end tells a process that this one has exited
 
@@ -85,9 +85,11 @@ class Calls:
         self.transport = connection.transport
         self.backlog = Backlog(self.transport, connection.resume)
         self.tasks: set[asyncio.Future[object]] = set()
-        self.on_resume: Callable[[], object] = lambda: None  # these two are for a stream
+        # A call that streams its responses sets these two callbacks.
+        self.on_resume: Callable[[], object] = lambda: None
         self.on_close: Callable[[], object] = lambda: None
-        self.refused: dict[str, dict[str, str]] = {}  # by machine and method, the reason
+        # This holds the reason for each refused method, by machine and method.
+        self.refused: dict[str, dict[str, str]] = {}
         handle.connections += 1
         server.served += 1
 
@@ -127,7 +129,8 @@ class Calls:
 
     def close(self) -> None:
         self.on_close()
-        self.on_close = self.on_resume = lambda: None  # a stream refers to this object
+        # The callbacks are dropped, because their stream refers back to this object.
+        self.on_close = self.on_resume = lambda: None
         self.backlog.close()
         for task in self.tasks:
             task.cancel()
@@ -171,7 +174,8 @@ class Calls:
             if (turn := gate.Work().turn(size(pin))) is not None:
                 await turn
             await self.backlog.memory.room()
-            self.connection.respond(call.id, read(pin))  # at once, so that the result is counted
+            # The response is sent at once, so that its memory is counted.
+            self.connection.respond(call.id, read(pin))
             return STREAM
 
         if (pin := pins.get(id)) is None or pin.revision != revision:
@@ -222,7 +226,8 @@ class Calls:
         if self.server.runner is None:
             raise RequestError("this store has no machines")
         if self.refused and (reason := self.refused.get(machine, {}).get(name)):
-            raise NotProposedError(reason)  # for a retry, the caller reports an unknown outcome
+            # If this call is a retry, the caller turns the error into an unknown outcome.
+            raise NotProposedError(reason)
         result = await self.server.runner.call(
             machine,
             name,
@@ -338,7 +343,8 @@ class WatchStream:
         connection.respond(id, (self.sent, None), False)
         streams.add(self)
         self.send_events()
-        if watch.revision > self.sent:  # it has skipped other changes, which `Mirror.wait` asks for
+        # If the watch has skipped unrelated changes, `Mirror.wait` needs to know its position.
+        if watch.revision > self.sent:
             self.report_progress(only_if_read=True)
 
     def send_events(self, limit: int = EVENTS_PER_STEP, is_paced: bool = True) -> None:
@@ -359,7 +365,8 @@ class WatchStream:
                     self.waiter = found
                     found.add_done_callback(lambda _: self.send_events())
                     return
-                else:  # a long search
+                else:
+                    # The search for the next event is long, and continues in the next iteration.
                     break
             asyncio.get_running_loop().call_soon(self.send_events)
         except Error as error:

@@ -60,11 +60,11 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("dengine.shared")
 
-LOG_BYTES = 1 << 20  # then it replaces node.log.1
+LOG_BYTES = 1 << 20  # a log beyond this size is renamed to node.log.1
 LOG_TITLE = b"dengine helper log\n"
 OWN_LOG = LOG_TITLE + rb"|(?s:.*?) node=\d+ term=\d+ "  # the logs of 0.3 have no title
 CHECK_S = 0.5
-IDLE_CHECKS = 4  # in a row without a user, after which the helper exits
+IDLE_CHECKS = 4  # checks in a row without a user, after which the helper exits
 
 
 class Helper:
@@ -114,10 +114,12 @@ class Helper:
             stack.callback(worker.close)
             self.runner = worker.runner
         sys.path[:] = [os.path.join(self.options.cwd, each) for each in sys.path]
-        if not self.config.machines:  # they may use relative paths
+        # A helper with state machines keeps its working directory, as they may use relative paths.
+        if not self.config.machines:
             os.chdir("/")
         joining = self.loop.create_task(cluster_to_join(self.config))
-        self.loop.add_reader(self.starter, joining.cancel)  # it has given up
+        # The starter's socket becomes readable when the starter has given up waiting.
+        self.loop.add_reader(self.starter, joining.cancel)
         try:
             to_join = await joining
         except asyncio.CancelledError:
@@ -210,9 +212,11 @@ class Helper:
 
 
 def report(starter: socket.socket, error: BaseException | None) -> None:
-    with suppress(OSError), starter:  # it may have gone, or have had its report
+    # The starter may have exited, or may already have received its report.
+    with suppress(OSError), starter:
         starter.sendall(REPORT + (b"" if error is None else pack_error(error)))
-        starter.shutdown(socket.SHUT_WR)  # a fork of the starter may have a copy of this end
+        # Closing is not enough, because a fork of the starter may have a copy of this end.
+        starter.shutdown(socket.SHUT_WR)
 
 
 def open_log(files: Files) -> None:
@@ -235,7 +239,9 @@ def rotate_log(files: Files, options: Options) -> None:
     """Begin a new log if this one is full, unless another helper has just done so."""
     access = options.settings["access"]
     if access.get("audit_prefixes") and not access["audit_file"]:
-        return  # it holds the audit trail, of which a bulk write would displace the rest
+        # The log holds the audit trail. If it were rotated, the lines of one bulk write could
+        # displace all the rest.
+        return
     if (own := os.fstat(2)).st_size <= LOG_BYTES:
         return
     with suppress(OSError):
@@ -282,10 +288,12 @@ def drop_root(files: Files, options: Options) -> None:
     elif owner := helper_user(files):
         other_files = options.absolute_paths().keys() - {"cluster.db_root_dir"}
         if (options.settings["machines"] or other_files) and not files.stat("meta"):
-            return  # that user may be unable to read root's modules or keys
+            # The helper stays root, because the owner may be unable to read root's modules or keys.
+            return
         try:
             become(*owner)
-        except OSError:  # a container may forbid it; a new store then belongs to root
+        except OSError:
+            # A container may forbid changing the user. A new store then belongs to root.
             if files.stat("meta") and owner_of_new_files(files) != owner[0]:
                 sys.exit(
                     f"the store belongs to user {owner[0]}, and this process may not become that "
@@ -342,8 +350,11 @@ def main(directory: str) -> NoReturn:
     drop_root(files, options)
     os.umask(0o077)
     open_log(files)
-    rotate_log(files, options)  # it may exit before its first check
-    if options.settings["machines"]:  # the starter may be of an older release than the options
+    # The log is rotated now, because the helper may exit before its first periodic check.
+    rotate_log(files, options)
+    # The path in the options comes first, because the process that started this helper may belong
+    # to an older release of the application.
+    if options.settings["machines"]:
         sys.path[:] = standard_first([*dict.fromkeys(options.path + sys.path)])
     with suppress(OSError):
         os.chdir(options.cwd)

@@ -33,7 +33,8 @@ def share_memory() -> None:
     if has_split_race(os.uname().release):
         huge_pages = False
         policies = " ".join(map(setting, HUGE_PAGES.glob("**/shmem_enabled")))
-        if re.search(r"\[(always|within_size|force)]", policies):  # the file would get them anyway
+        # Under these policies the file would get huge pages anyway, so it is not used.
+        if re.search(r"\[(always|within_size|force)]", policies):
             return
     with suppress(OSError):  # the file is sparse, but `ulimit -f` applies to it
         share_stores(min(2 * memory // CHUNK_BYTES * CHUNK_BYTES, MAX_BYTES), huge_pages)
@@ -51,7 +52,8 @@ def has_split_race(release: str) -> bool:
 
 def free_memory() -> None:
     """Call this before the process exits. Idle readers would otherwise keep the store in memory."""
-    if all_closed():  # so no thread is writing a snapshot
+    # Once every store is closed, no thread can still be writing a snapshot from this memory.
+    if all_closed():
         discard_stores()
 
 

@@ -99,7 +99,8 @@ class SharedServer(ServerState):
     def attach(self, transport: asyncio.Transport, handle_id: bytes) -> None:
         """Complete the handshake on a connection."""
         fd = transport.get_extra_info("socket").fileno()
-        if not self._has_room(fd):  # the process will retry
+        # A process that is turned away for lack of file descriptors will retry.
+        if not self._has_room(fd):
             transport.abort()
             return
         current = {"terms": term_starts(self.node.driver)}

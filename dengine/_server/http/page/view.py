@@ -31,7 +31,7 @@ class Sample(NamedTuple):
     """The parts of a state that later states are compared with."""
 
     at: float  # monotonic
-    commit: int | None  # of the cluster
+    commit: int | None  # the cluster's commit index
     counters: dict[str, int]
     latency: dict[str, Histogram]
 
@@ -45,14 +45,16 @@ class History:
     def add(self, state: NodeStatus) -> None:
         sample = take_sample(state)
         if self.samples and sample.at - self.samples[-1].at > 1.5 * SAMPLE_S:
-            sample = sample._replace(commit=None)  # after a pause, the node has yet to hear of it
+            # After a pause, the node has yet to learn the cluster's current commit index.
+            sample = sample._replace(commit=None)
         self.samples.append(sample)
 
     def until(self, state: NodeStatus) -> list[Sample]:
         """Return the samples to display, oldest first, ending with one of this state."""
         now = take_sample(state)
         samples = [sample for sample in self.samples if 0 < now.at - sample.at <= HISTORY_S]
-        if len(samples) > 1 and now.at - samples[-1].at < SAMPLE_S / 2:  # too short for a rate
+        # The last sample is dropped if it is too recent to compute a rate from.
+        if len(samples) > 1 and now.at - samples[-1].at < SAMPLE_S / 2:
             samples.pop()
         return [*samples, now]
 
@@ -143,7 +145,7 @@ def members_of(state: AdminStatus) -> View:
     for member in state["members"]:
         node = member["id"]
         role = "leader" if node == state["leader"] else member["role"]
-        # A new leader starts from 0 with a member that has not answered it.
+        # A new leader counts from 0 for a member that has not answered it, so that 0 means unknown.
         match = member["match"] if member["match"] or member["connected"] else None
         host, colon, port = member["address"].rpartition(":")
         rows.append(
@@ -278,7 +280,8 @@ def quantile(bounds: list[float], counts: list[int], part: float) -> str:
     seconds = seconds_of(bounds, counts, part)
     if seconds is None:
         return UNKNOWN
-    in_last_bucket = part * sum(counts) > sum(counts[:-1])  # which has no upper bound
+    # The last bucket has no upper bound, so only a lower bound can be shown for it.
+    in_last_bucket = part * sum(counts) > sum(counts[:-1])
     return f"over {duration(seconds)}" if in_last_bucket else duration(seconds)
 
 
