@@ -30,8 +30,10 @@ ANNOUNCE_RETRY_S = 0.5
 POLL_S = 0.005  # interval when polling for the runner's progress
 SILENT_S = 1.0  # after this long without an outcome, any node records one
 STUCK_S = 5.0  # after this long, callers stop waiting for a final outcome
-COPY_BYTES_PER_S = 64 << 10  # sets the pause between two copies of another node's state,
-MIN_COPY_S = 1.0  # within these bounds
+# The pause between two copies of another node's state is the state's size divided by this rate,
+# kept between MIN_COPY_S and MAX_COPY_S.
+COPY_BYTES_PER_S = 64 << 10
+MIN_COPY_S = 1.0
 MAX_COPY_S = 60.0
 
 
@@ -52,9 +54,10 @@ class Agreement:
     sent: tuple[int, int] | None = None  # (`confirmed`, `resets`) at the last record
     full: bool = False  # that record was rejected for lack of space
     settled: int = 0  # `runner.settled` after the last step
-    waited_s: float = 0.0  # how long it has stayed there, while later commands have run
+    # This is how long `settled` has not advanced although later commands have run.
+    waited_s: float = 0.0
     requested_for: int = 0  # the command for which we last asked for a state
-    requested_at: float = -MAX_COPY_S  # and when, in monotonic time
+    requested_at: float = -MAX_COPY_S  # when we asked, in monotonic time
 
     def note_progress(self) -> None:
         """Start the wait for an outcome anew, as `runner.settled` has changed."""
@@ -76,7 +79,8 @@ class Agreement:
         runner = self.runner
         verdicts = self.runner.verdicts
         overdue = self.waited_s > SILENT_S
-        view = (verdicts.confirmed, runner.saver.resets)  # at most one record is sent for each
+        # At most one record is sent for each value of this pair.
+        view = (verdicts.confirmed, runner.saver.resets)
         is_current = runner.settled == verdicts.confirmed and not runner.needed
         if runner.needed:
             self.request_state()
@@ -97,7 +101,8 @@ class Agreement:
 
     def recorded(self, future: asyncio.Future[int]) -> None:
         self.full = isinstance(future.exception(), NoSpaceError)
-        if future.exception():  # send it again at the next tick
+        if future.exception():
+            # The record is sent again at the next tick.
             self.waited_s = max(self.waited_s, SILENT_S)
 
     def must_wait(self) -> bool:
@@ -117,14 +122,17 @@ class Agreement:
         """Ask for another node's state when that is due. Raise FormatError if none can help."""
         runner = self.runner
         if runner.missing and runner.node not in runner.versions.known and not self.has_read_log():
-            return  # a new member may yet read that the others have changed their code since
+            # A new member waits, because the rest of the log may show that the others have changed
+            # their code since that command.
+            return
         if runner.stuck and (
             runner.is_outdated() or {*runner.peers()} <= {*runner.verdicts.requests}
         ):
             raise runner.replay_error()
         now = time.monotonic()
         is_due = self.requested_for != runner.needed or now > self.requested_at + STUCK_S
-        if not (runner.stuck or runner.is_vote_final):  # others may yet report the same hash
+        # An outvoted node waits before it asks, because others may yet report the same hash.
+        if not (runner.stuck or runner.is_vote_final):
             is_due &= self.waited_s > max(STUCK_S, pause_after_copy(runner.saved_size))
         if is_due and not self.must_wait():
             self.requested_for = runner.needed
@@ -139,7 +147,8 @@ class Agreement:
                 number = await self.append(piece)
             while runner.verdicts.read < number:  # noqa: ASYNC110
                 await asyncio.sleep(POLL_S)
-        except (Exception, SystemExit) as error:  # from the cluster or the user's `save`
+        except (Exception, SystemExit) as error:
+            # The exception may come from the cluster or from the application's `save`.
             log.error("cannot send the state of the machines to another node: %s", summary(error))
             await asyncio.sleep(STUCK_S)
         finally:
@@ -154,7 +163,9 @@ class Agreement:
                 command = build_command(key, ENCODER.encode(args))
                 self.append(command).add_done_callback(lambda sent: sent.exception())
 
-        if self.caught_up:  # older commands may have run under another program
+        # Nothing is reported while the node catches up, because older commands may have run under
+        # another program.
+        if self.caught_up:
             with contextlib.suppress(RuntimeError):
                 self.loop.call_soon_threadsafe(send)
 
@@ -166,7 +177,9 @@ async def withdraw(driver: Driver, has_announced: Callable[[], bool]) -> None:
     args = ENCODER.encode((report(driver)["node_id"], {}))
     while has_announced() and engine.is_open:
         try:
-            await engine._pin()  # if a later command stops this node, the others must go on
+            # Catch up first. If a later command stops this node, it must not have withdrawn, so
+            # that the others can go on.
+            await engine._pin()
             await propose_once(engine, build_command(ANNOUNCE, args))
         except Error:
             await asyncio.sleep(ANNOUNCE_RETRY_S)

@@ -57,14 +57,16 @@ if TYPE_CHECKING:
     from dengine._core.node.driver import Driver
 
 SLICE_S = 0.005  # run commands this long before yielding to the event loop
-BUSY_S = 0.01  # of commands and queries, after which a node that serves clients gets the GIL
-MAX_PAUSE_S = 0.1  # for that
+# After commands and queries have run this long, a node that serves clients is given the GIL.
+BUSY_S = 0.01
+MAX_PAUSE_S = 0.1  # the longest wait for the node's loop in `yield_to_node`
 VERSIONS_TTL_S = 1.0  # how long the agreed command versions are cached
 ANNOUNCE_WAIT_S = 3.0  # how long a new command waits for a member that has announced nothing
-LAST_OUTCOMES_S = 1.0  # how long a member that stops waits to learn them
+LAST_OUTCOMES_S = 1.0  # how long a member that stops waits for the last outcomes
 TICK_S = 0.25  # timer interval while an outcome is not final
 WAITING = "this node's state machines are waiting for the other nodes"
-NOT_RUN = -1  # in place of `Saver.resets`, which it never equals, so that a query is tried again
+# This stands in for `Saver.resets` and never equals it, so that the query is tried again.
+NOT_RUN = -1
 FIRST_ATTEMPT = b"\xff" * 8  # the end of a client session's fields; see shared/wire.pxd
 
 T = TypeVar("T")
@@ -74,7 +76,7 @@ PendingCall = tuple[asyncio.Future[Any], Callable[[], object]]  # of a caller in
 class WeakEngine:
     """A weak reference to the engine, so that a dropped engine stops its node."""
 
-    reference: weakref.ref[LocalEngine] | None = None  # until the engine is started
+    reference: weakref.ref[LocalEngine] | None = None  # None until the engine is started
 
     def get(self) -> LocalEngine:
         if self.reference is None:
@@ -98,7 +100,9 @@ class AsyncRunner:
 
     def __init__(self, machines: Mapping[str, Machine], node_has_thread: bool = False) -> None:
         self.runner = Runner(machines)
-        if node_has_thread:  # releases up to 0.7 ran its commands in that thread's context
+        # Releases up to 0.7 ran such a node's commands in the node's thread, and so with a new
+        # decimal context.
+        if node_has_thread:
             self.runner.decimal_context = decimal.Context()
             self.runner.decimal_settings = decimal_settings(self.runner.decimal_context)
         self.runner.wake = self.schedule_step
@@ -114,21 +118,24 @@ class AsyncRunner:
         self.results: dict[int, asyncio.Future[object]] = {}  # callers, by command number
         self.waiting: dict[asyncio.Future[object], tuple[int, bool]] = {}  # see `wait_settled`
         self.pending_calls: dict[int, PendingCall] = {}  # by their future's id; see `in_loop`
-        self.serving_loop: asyncio.AbstractEventLoop | None = None  # that of remote clients
+        # This is the loop that serves remote clients.
+        self.serving_loop: asyncio.AbstractEventLoop | None = None
         self.busy_s = 0.0  # see `yield_to_node`
         self.refusing = False  # the runner is stuck, and will be for a while
-        self.has_caught_up = False  # it has run all committed commands, at some time
+        self.has_caught_up = False  # it has at least once run all committed commands
         self.needs_snapshot = False  # `finish` has saved a state, which is not on disk yet
-        self.is_reading_log = True  # no command runs yet, since a later state may replace it
+        # No command runs while the log is being read, because a later state may replace it.
+        self.is_reading_log = True
         self.initial_state: list[bytes] = []  # a single node logs it with its first command
         self.scheduled = False  # a call to `step` is pending
         self.ended = False  # the engine was closed, or its node has stopped
-        self.is_state_final = False  # the machines' loop has noticed that, so no command is running
+        # The machines' loop has noticed the end, so no command is running.
+        self.is_state_final = False
         # The cache of `choose_version`, the agreed versions it is based on, and its expiry time.
         self.chosen: dict[tuple[str, Method], tuple[bytes, Method]] = {}
         self.agreed: dict[str, int] = {}
         self.fresh_until = 0.0
-        self.members: list[int] = []  # for which those versions were agreed
+        self.members: list[int] = []  # the members for which `agreed` was computed
         self.delayed: dict[asyncio.AbstractEventLoop, deque[DelayedCommand]] = {}
         self.announcing: asyncio.Task[None] | None = None
         self.timer: asyncio.TimerHandle | None = None
@@ -157,7 +164,8 @@ class AsyncRunner:
         Call this in the machines' loop.
         """
         runner = self.runner
-        if self.is_single:  # it commits its whole log right away
+        # A single node commits its whole log right away, so it waits for that.
+        if self.is_single:
             with contextlib.suppress(UnavailableError):
                 await engine._pin(consistency="linearizable")
         self.is_reading_log = False
@@ -175,7 +183,8 @@ class AsyncRunner:
                 raise runner.replay_error()
             if any(runner.unsaved.values()):
                 self.initial_state = [*runner.pieces_for_next_start()]
-            if not self.versions.is_announced(self.node):  # it must precede the first command
+            # The announcement must precede the first command in the log.
+            if not self.versions.is_announced(self.node):
                 with contextlib.suppress(UnavailableError, NoSpaceError):
                     await propose_once(engine, runner.announcement())
                     self.step()
@@ -234,7 +243,8 @@ class AsyncRunner:
         if self.runner.has_new_commands(get_machine_log(self.driver)):
             async with asyncio.timeout(seconds):
                 await self.wait_settled(get_machine_log(self.driver).count)
-                await self.in_loop(self.step)  # that loop may be blocked
+                # The machines' loop may be blocked, so it must respond within the timeout.
+                await self.in_loop(self.step)
             for piece in await self.in_loop(self.runner.pieces_for_next_start):
                 await self.agreement.append(piece)
 
@@ -247,14 +257,20 @@ class AsyncRunner:
             is_new = runner.has_new_commands(get_machine_log(self.driver))
             if (is_new or any(runner.unsaved.values())) and not (self.ended or self.error):
                 self.needs_snapshot = runner.save_settled()
-            self.end()  # the next start would have to run any later command again
+            # The runner ends here, because the next start would have to run any later command
+            # again.
+            self.end()
 
-        if not self.has_caught_up:  # its program may not be one that the others accept
+        # A node that has never caught up saves nothing, because the other nodes may not accept its
+        # program.
+        if not self.has_caught_up:
             return
         async with asyncio.timeout(seconds):
-            await self.in_loop(self.step)  # that loop may be blocked
+            # The machines' loop may be blocked, so it must respond within the timeout.
+            await self.in_loop(self.step)
         count = get_machine_log(self.driver).count
-        if runner.settled < count:  # another node may have acknowledged these
+        # Wait for the remaining outcomes, as another node may have acknowledged these commands.
+        if runner.settled < count:
             with contextlib.suppress(Error, TimeoutError):
                 async with asyncio.timeout(LAST_OUTCOMES_S):
                     await self.wait_settled(count)
@@ -274,7 +290,8 @@ class AsyncRunner:
 
         try:
             number = await self.in_loop(begin)
-        except Error:  # the node has stopped, which the snapshot reports
+        except Error:
+            # The node has stopped. Taking the snapshot will report that.
             return
         end = time.monotonic() + STUCK_S
         while get_machine_log(self.driver).state_number < number:
@@ -289,7 +306,8 @@ class AsyncRunner:
         was_busy = True
         while time.monotonic() < end and not self.ended and self.loop.is_running():
             is_busy = bool(self.results or self.delayed) or has_writes(self.driver)
-            if not (is_busy or was_busy):  # in between, a result may be on its way to this loop
+            # One idle check is not enough, as a result may be on its way to this loop.
+            if not (is_busy or was_busy):
                 return
             was_busy = is_busy
             await asyncio.sleep(0.001)
@@ -513,7 +531,8 @@ class AsyncRunner:
             async with asyncio.timeout(timeout):
                 await self.engine.get()._pin(consistency="linearizable", timeout=timeout)
                 await self.wait_settled(get_machine_log(self.driver).count)
-                with contextlib.suppress(TimeoutError):  # `choose_version` then rejects it
+                # After a timeout, `choose_version` rejects the command.
+                with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(min(ANNOUNCE_WAIT_S, (timeout or math.inf) / 2)):
                         await announced()
         except (UnavailableError, TimeoutError):
@@ -522,7 +541,8 @@ class AsyncRunner:
     def submit_delayed(self, may_wait: bool = True) -> None:
         """Submit this loop's delayed commands that need no longer wait, to keep them in order."""
         queue = self.delayed.get(asyncio.get_running_loop())
-        with contextlib.suppress(Error):  # the command's task raises that again
+        # An error is ignored here, because the command's own task will get it again.
+        with contextlib.suppress(Error):
             while queue and queue[0].submit(may_wait):
                 pass
 
@@ -560,7 +580,8 @@ class AsyncRunner:
         )
         if not idempotency:
             return await propose(self.engine.get(), self.results, payload)
-        if in_session and idempotency.endswith(FIRST_ATTEMPT):  # it need not rely on the cache
+        # The first attempt in a session is new, so its result need not come from the cache.
+        if in_session and idempotency.endswith(FIRST_ATTEMPT):
             return await propose(self.engine.get(), self.results, payload, timeout, idempotency)
         context = CommandContext()
         context.enter(payload)
@@ -595,7 +616,7 @@ class AsyncRunner:
                 self.step()
             if runner.needed or runner.number < count:
                 return failure("NO_LEADER", what=WAITING), False, count, NOT_RUN
-            # While the agreement is full, the newest commands cannot become final.
+            # While the disk has no space for outcomes, the newest commands cannot become final.
             only_settled = count > 0 and self.agreement.full
             seen = runner.settled if only_settled else runner.number
             resets = runner.saver.resets
@@ -630,7 +651,9 @@ class AsyncRunner:
             return function()
         waiter: asyncio.Future[T] = loop.create_future()
         self.pending_calls[id(waiter)] = waiter, function
-        try:  # without the future, as the traceback of a failed query can hold the loop's handle
+        try:
+            # The callback gets the future's ID rather than the future, because the traceback of a
+            # failed query can hold the loop's handle, and with it the arguments.
             self.loop.call_soon_threadsafe(self.run_pending_call, id(waiter))
         except RuntimeError:  # the loop is closed
             self.end()
@@ -639,11 +662,12 @@ class AsyncRunner:
         try:
             return await waiter
         finally:
-            del waiter  # it holds the exception, whose traceback holds this frame
+            # The future holds the exception, whose traceback holds this frame: a reference cycle.
+            del waiter
 
     def run_pending_call(self, key: int) -> None:
         waiter, function = self.pending_calls.pop(key, (None, None))
-        if waiter is None or function is None:  # `end` has failed it
+        if waiter is None or function is None:  # `end` has already failed the call
             return
         started = time.monotonic()
         try:
@@ -654,7 +678,8 @@ class AsyncRunner:
             resolve(waiter, failure("NO_LEADER", what=WAITING), ok=False)
             raise
         finally:
-            del waiter  # the traceback of a failed query holds this frame
+            # The traceback of a failed query holds this frame, so the future would form a cycle.
+            del waiter
         if self.serving_loop is not None:
             self.yield_to_node(self.serving_loop, started)
 
@@ -671,8 +696,10 @@ class AsyncRunner:
         try:
             return await waiter
         finally:
-            self.waiting.pop(waiter, None)  # if it was cancelled
-            del waiter  # it holds the exception, whose traceback holds this frame
+            # The entry is still there if the wait was cancelled.
+            self.waiting.pop(waiter, None)
+            # The future holds the exception, whose traceback holds this frame: a reference cycle.
+            del waiter
 
 
 class DelayedCommand:
@@ -693,7 +720,8 @@ class DelayedCommand:
         self.args = args
         self.named = named
         self.timeout = timeout
-        self.data = method.encode(args, named)  # now, since the caller may change the arguments
+        # The arguments are encoded now, because the caller may change them during the wait.
+        self.data = method.encode(args, named)
         self.result: Awaitable[object] | None = None  # once it is submitted
         self.loop = asyncio.get_running_loop()
         runner.delayed.setdefault(self.loop, deque()).append(self)
@@ -704,7 +732,8 @@ class DelayedCommand:
             self.runner.submit_delayed(may_wait=False)
             self.submit(may_wait=False)
         except Error:
-            if self.result is None:  # a later call may have submitted it
+            # The error does not count if a later call has submitted this command meanwhile.
+            if self.result is None:
                 raise
         finally:
             if self.result is None:
@@ -713,7 +742,8 @@ class DelayedCommand:
         try:
             return await self.result
         finally:
-            self.result = None  # it holds the exception, whose traceback holds this frame
+            # The future holds the exception, whose traceback holds this frame: a reference cycle.
+            self.result = None
 
     def submit(self, may_wait: bool) -> bool:
         """Submit the command if its version is known, and return whether it is submitted."""

@@ -61,7 +61,8 @@ class Attachment:
 
 
 attachments: dict[int, Attachment] = {}  # keyed by id(), as machines need not be hashable
-UNATTACHED = Attachment(b"", frozenset())  # stands in before the first use, as in a unit test
+# This stands in for the attachment of a machine that no node has used, as in a unit test.
+UNATTACHED = Attachment(b"", frozenset())
 
 
 def attachment(machine: Machine) -> Attachment:

@@ -20,15 +20,16 @@ RETENTION_MS = 60_000  # how long a result is kept for retries, at most
 MAX_RESULTS = 50_000  # beyond this or the next limit, the oldest results are evicted
 MAX_RESULT_BYTES = 16 << 20
 MAX_ERROR_CHARS = 1000  # longer exception messages are truncated
-MAX_DETAIL_CHARS = 16 << 10  # and so are those of refusals that were undone
+MAX_DETAIL_CHARS = 16 << 10  # messages of refusals that were undone are truncated here
 
 ENDS_COROUTINES = StopIteration, StopAsyncIteration
 
-# An encoded outcome is one of these, and the result or the error's message.
+# An encoded outcome is a pair of one of these kinds and the result or the error's message.
 SUCCEEDED = ""
 REFUSED = "refused"
 FAILED = "failed"
-CHANGED = "changed"  # only in a correction, with the message and the result as plain data
+# CHANGED occurs only in a correction, together with the message and the result as plain data.
+CHANGED = "changed"
 DONE = "the command was done"  # begins the message of a FAILED outcome if only its result failed
 ARGUMENTS = re.compile(r"^(the command [^\[]+/\d+) \[.*?\](?= failed| was refused)")
 
@@ -54,11 +55,11 @@ class ResultCache:
     def __init__(self) -> None:
         self.entries: OrderedDict[int, Entry] = OrderedDict()  # by command number, oldest first
         self.size = 0  # of the encoded results, in bytes
-        # Command number -> (encoded result, this node's full error message). They are not
-        # replicated, so one holds only while the entry is the one that this node computed.
+        # Command number -> (encoded result, this node's full error message). Details are not
+        # replicated, so they are valid only while the entry is the one that this node computed.
         self.details: dict[int, tuple[bytes, str]] = {}
         # Command number -> the encoded outcome for its caller, where the entry has lost an offset
-        # or another part of the result. They are saved, but not compared.
+        # or another part of the result. Corrections are saved, but not compared between nodes.
         self.corrections: dict[int, bytes] = {}
         # The results that this node's callers wait for, by the command's seed and number. They
         # outlast eviction, and are not replicated. Other threads add and remove seeds.
@@ -82,7 +83,8 @@ class ResultCache:
             not ok or (0xFF in result and offsets.may_have_offsets(value, result))
         ):
             self.corrections[number] = correction(value, ok)
-            result = encoded(*for_caller(returned, True, checked=False))  # as in all releases
+            # The entry itself is replicated, so it is encoded as in all earlier releases.
+            result = encoded(*for_caller(returned, True, checked=False))
         _, replaced = self.entries.pop(number, (0, b""))
         self.size -= len(replaced)
         self.entries[number] = at_ms, result
@@ -191,7 +193,8 @@ def run_query(machine: Machine, method: Method, args: Sequence[object]) -> Any:
 def query_error(method: Method, error: BaseException) -> Exception:
     message = f"the query {method.name} failed with {describe(error)}"
     if isinstance(error, Exception) and not isinstance(error, ENDS_COROUTINES):
-        with suppress(TypeError, ValueError, AttributeError):  # not all can be subclassed
+        # Not every exception class can be subclassed and instantiated again.
+        with suppress(TypeError, ValueError, AttributeError):
             reduced: Any = error.__reduce__()
             kind, arguments = reduced[:2]
             both: Exception = also_request_error(kind)(*arguments)

@@ -35,7 +35,9 @@ from dengine._system.unpatched import DATE_TYPES
 
 Split = Callable[[Any], Collection[object]]
 
-MAX_DEPTH = 100  # without numbers, a list of objects that form a chain takes quadratic time
+# Unless objects are numbered, a list of objects that form a chain takes quadratic time, so deeper
+# nesting is written with numbers.
+MAX_DEPTH = 100
 TOKENS = frozenset((type(None), bool, int, float, str, bytes))
 DAY = "year", "month", "day"
 CLOCK = "hour", "minute", "second", "microsecond", "fold", "tzinfo"
@@ -85,9 +87,12 @@ class Writer:
         self.with_cycles = with_cycles
         self.max_depth = max_depth
         self.tokens: list[object] = []
-        # By id, the objects around the current one, and how many had been visited by then.
+        # For each object that contains the current one, by id, this holds the number of objects
+        # that had been visited when it was entered.
         self.unfinished = unfinished
-        self.visited: dict[int, tuple[int, object]] = {}  # by id; with the object, to keep that
+        # By id, this holds each object's number, and the object itself so that its id is not
+        # reused.
+        self.visited: dict[int, tuple[int, object]] = {}
 
     def write(self, root: Any) -> None:
         """Raise TypeError for anything but plain data, and ValueError if it needs numbers."""
@@ -125,7 +130,8 @@ class Writer:
         serialization.check_keys(value)
         if serialization.is_mutable(value.__class__):
             self.visited[id(value)] = len(self.visited), value
-        elif self.unfinished.get(id(value)) == len(self.visited):  # nothing mutable is in between
+        elif self.unfinished.get(id(value)) == len(self.visited):
+            # The object contains itself, with no mutable object in between.
             raise ValueError("it has a cycle of frozen objects")
         return False
 
@@ -199,7 +205,8 @@ def splitter(kind: Any) -> tuple[str, Split | None]:
         return name, lambda value: [value._value_]
     if serialization.field_names(kind) is not None:
         return name, lambda value: items(serialization.saved_fields(value))
-    if serialization.is_offset(kind):  # it is loaded as a `timezone`
+    if serialization.is_offset(kind):
+        # A fixed offset is hashed as a `timezone`, because it is loaded as one.
         return name_of(timezone), lambda value: [
             offset := value.utcoffset(None),
             timezone(offset).tzname(None),

@@ -86,7 +86,9 @@ class DivergenceDetector:
         self.send = send
         self.is_idle = is_idle
         self.intervals: deque[Interval] = deque(maxlen=MAX_INTERVALS)
-        self.suspects: list[Interval] = []  # the one being searched, which a copy would push out
+        # The interval being searched is also kept here, because the checkpoints after copying a
+        # state would push it out of `intervals`.
+        self.suspects: list[Interval] = []
         self.states: dict[int, dict[int, Report]] = {}  # by command number, then by node
         self.samples: dict[Round, dict[int, bytes]] = {}  # round -> node -> concatenated hashes
         self.searched: set[Round] = set()  # the rounds that this node has sampled
@@ -108,7 +110,9 @@ class DivergenceDetector:
 
         def saved(state: bytes) -> None:
             interval.state = state
-            if is_announced:  # or the others would attribute the hash to the previous program
+            # Before this node has announced its program, the others would attribute the hash to its
+            # previous program.
+            if is_announced:
                 self.send(STATE, (self.node, interval.first, self.hash_of(state)))
 
         if not self.runner.saving:
@@ -127,7 +131,9 @@ class DivergenceDetector:
             interval = self.interval_of(number)
             if interval is None:
                 report_unknown_cause(number)
-            elif not self.differ_at(interval.first):  # otherwise an earlier search covered it
+            elif not self.differ_at(interval.first):
+                # If the states already differed at the interval's start, an earlier search covers
+                # the cause.
                 self.suspects = [interval]
                 self.search(interval.first, number)
         if len(self.states) > MAX_CHECKPOINTS:
@@ -230,7 +236,8 @@ class DivergenceDetector:
         if interval is None or (
             interval.first == number - 1 and other not in self.comparable_nodes(number - 1)
         ):
-            report_unknown_cause(number)  # they may have differed before it
+            # The states may already have differed before this command.
+            report_unknown_cause(number)
             return
         log.error(
             "the state machines of node %d and node %d differ since command %d, %s; it is not "

@@ -30,11 +30,12 @@ class Source:
     """The code of one version of a command or query."""
 
     def __init__(self, own: tuple[str, ...], used: dict[str, str], same_effect: str) -> None:
-        self.own = own  # by `sources.Form`
+        self.own = own  # the hashes of its code, by `sources.Form`
         *edits, original, edited = ["", "", *same_effect.split("-")]
         self.original = original if edited in own else ""
         self.edits = [each for each in edits if each and {*each} <= {*hexdigits}]
-        self.hashes = [*dict.fromkeys([self.original or own[0], *own])]  # any of them matches
+        # Another program has the same code if it has any of these hashes.
+        self.hashes = [*dict.fromkeys([self.original or own[0], *own])]
         # Each definition is one number: the hash of its name, followed by that of its code.
         self.used = {name: number_of(name, hash) for name, hash in sorted(used.items())}
         self.everything = number_of(EVERYTHING, [*self.used.values()])

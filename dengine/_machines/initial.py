@@ -22,12 +22,14 @@ class Original:
 
     def __init__(self, machine: Machine, others: Iterable[Machine]) -> None:
         self.is_used = False
-        self.assigned: dict[str, int] = {}  # by the application later on: name -> id of the value
-        self.stand_in = object()  # for the machine, which this must not keep alive
+        # This holds what the application has assigned later on, as name -> id of the value.
+        self.assigned: dict[str, int] = {}
+        # The copy refers to a stand-in, because it must not keep the machine alive.
+        self.stand_in = object()
         self.others = [weakref.ref(each) for each in others if each is not machine]
         slots = {}
         for slot in slots_of(machine):
-            with suppress(AttributeError):  # it has no value
+            with suppress(AttributeError):  # the slot is empty
                 slots[slot] = slot.__get__(machine)
         items = [kind(machine) for kind in (dict, list, set) if isinstance(machine, kind)]  # type: ignore[call-overload]
         self.contents = self.copied(
@@ -45,7 +47,8 @@ class Original:
             else:
                 with suppress(AttributeError):
                     slot.__delete__(machine)
-        for each in items.values():  # initializing a dict does not clear it
+        for each in items.values():
+            # The container is cleared first, because initializing a dict does not clear it.
             type(each).clear(machine)
             type(each).__init__(machine, each)
 
@@ -57,7 +60,8 @@ class Original:
 
         def copy(value: object) -> object:
             with ignoring(Exception):
-                attempt = memo.copy()  # a failure leaves incomplete copies in it
+                # Each attempt gets its own memo, since a failure leaves incomplete copies in it.
+                attempt = memo.copy()
                 value = deepcopy(value, attempt)
                 memo.update(attempt)
             return value
@@ -77,7 +81,8 @@ class Assignments:
         try:
             if attributes == seen:  # this is quick, since it compares identities first
                 return
-        except Exception as error:  # from comparing arrays, for example
+        except Exception as error:
+            # Comparing can raise, for example with arrays.
             pass_interrupt(error)
         originals[id(self.machine)].assigned |= {
             name: id(value)

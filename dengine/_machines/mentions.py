@@ -17,8 +17,8 @@ MODIFIERS |= {"clear", "discard", "pop", "remove", "reverse", "sort"}
 
 class Kind(Enum):
     GLOBAL = auto()  # `name`; the detail is the attribute in which the statement puts its value
-    TYPE = auto()  # `name` in an annotation by which values are decoded; the same detail
-    HINT = auto()  # `name` in any other annotation; the same detail
+    TYPE = auto()  # `name` in an annotation by which values are decoded; detail as for GLOBAL
+    HINT = auto()  # `name` in any other annotation; detail as for GLOBAL
     PART = auto()  # `name.detail`, of a global
     CALL = auto()  # `name(...)`; the detail is the number of positional arguments
     SELF = auto()  # the machine as a whole
@@ -32,7 +32,7 @@ class Mention(NamedTuple):
     kind: Kind
     name: str
     detail: str = ""
-    is_in_class_body: bool = False  # so the name may be that of another member
+    is_in_class_body: bool = False  # if so, the name may be that of another member
 
 
 @dataclass(frozen=True)
@@ -40,9 +40,9 @@ class Mentions:
     """A place in the source."""
 
     is_method: bool = False  # the next function's first parameter is the instance or its class
-    is_of_machine: bool = True  # that is the machine, if anything
+    is_of_machine: bool = True  # the instance, if there is one, is the machine
     instance: str = "self"
-    variables: frozenset[str] = frozenset()  # the local ones
+    variables: frozenset[str] = frozenset()  # the local variables
     parameters: frozenset[str] = frozenset()
     target: str = ""  # the attribute that the statement assigns to
     is_in_function: bool = False
@@ -109,7 +109,8 @@ class Mentions:
             elif isinstance(each, ast.Attribute) and is_decoded:
                 found += self.of([each])
             elif isinstance(each, ast.Constant) and str(each.value)[:1].isidentifier():
-                with suppress(SyntaxError, ValueError):  # it may be a forward reference
+                # A string in an annotation may be a forward reference, or just text.
+                with suppress(SyntaxError, ValueError):
                     if not isinstance(inner := parsed(str(each.value)), ast.Constant):
                         found += self.of_annotation(inner, target, is_decoded)
         return found

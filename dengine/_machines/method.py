@@ -41,8 +41,11 @@ ENCODER = msgspec.msgpack.Encoder(enc_hook=encode_model)
 DECODER = msgspec.msgpack.Decoder()
 KINDS = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 RESERVED = ("timeout", "consistency")  # reserved: every call accepts these
-SHALLOW = 50  # levels of an argument that can always be saved, and of the state around a deeper one
-NO_CONTAINERS = bytes([*range(0x80), *range(0xA0, 0xDC), *range(0xE0, 0x100)])  # in MessagePack
+# An argument nested up to this many levels can always be saved. A deeper one is tested inside this
+# many further levels, which stand for the state around it.
+SHALLOW = 50
+# In MessagePack, these are the bytes that cannot begin an array or a map.
+NO_CONTAINERS = bytes([*range(0x80), *range(0xA0, 0xDC), *range(0xE0, 0x100)])
 MASK = b"*" * 10  # what pydantic writes for a secret
 check_plain = losses.checker(Any)
 check_hidden = losses.checker(Any, is_declared_only=True)
@@ -111,7 +114,8 @@ class Method:
             or (self.changes and inspect.isgeneratorfunction(self.function))
         ):
             raise ConfigError(f"{title} must be a regular method, not async or a generator")
-        try:  # since Python 3.14, `signature` evaluates annotations too
+        # The call of `signature` is covered too, because it evaluates annotations since 3.14.
+        try:
             _, *parameters = inspect.signature(self.function).parameters.values()
             hints = get_type_hints(self.function)
         except NameError as error:
@@ -139,7 +143,8 @@ class Method:
                 self.check_declared = losses.checker(kind, is_declared_only=True)
         if self.decode_result is not None:
             types = types_in(declared)
-            self.reinitializes = any(map(has_initializer, types))  # decoding may alter a result
+            # An initializer runs again when a result is decoded, and may alter it.
+            self.reinitializes = any(map(has_initializer, types))
             self.has_records = any(field_names(t) for t in types if isinstance(t, type))
             self.returns_time = declared is DATE_TYPES["datetime"]
             self.result_kind = kind
@@ -158,7 +163,8 @@ class Method:
         self.fields = {*field_keys(msgspec.inspect.type_info(self.kinds), set())}
         self.fields |= {name for each in self.models for name in each.model_fields}
         positions = map(str, range(len(declared)))
-        self.shape = sorted({*positions, *self.fields, *shapes.class_fields(types)})  # announced
+        # The shape is announced to the other nodes.
+        self.shape = sorted({*positions, *self.fields, *shapes.class_fields(types)})
         self.is_strict = any(map(shapes.rejects_unknown_fields, types))
         self.has_model_defaults = any(
             not field.is_required() for each in self.models for field in each.model_fields.values()
@@ -208,7 +214,9 @@ class Method:
                 check_depth(data, decoded)
             if unknown:
                 data = self.without(unknown, decoded)
-            elif self.fields:  # log the fields that a dict omits, as a default such as uuid4 varies
+            elif self.fields:
+                # Fields that a dict omits are logged with their values, because a default such as
+                # uuid4 would differ on each node.
                 with ignoring(TypeError, OverflowError, ValueError):
                     if self.pack(decoded) != data:
                         complete, completed = self.round_trip(decoded)
@@ -253,7 +261,8 @@ class Method:
 
     def fields_dropped_from(self, data: bytes) -> set[str]:
         """Return the fields of a logged call that this program's types lack, as Class.field."""
-        with ignoring(Exception):  # a validator may raise anything; the call itself reports that
+        # A validator may raise anything. That is ignored here, since the call itself reports it.
+        with ignoring(Exception):
             merger = Merger("msgpack", ENCODER.encode, self.decode_logged)
             return merger.unknown_fields(models.split_unset(data)[0])
         return set()
@@ -269,7 +278,8 @@ class Method:
         reduced = ENCODER.encode(shapes.stripped(data, unknown))
         with suppress(msgspec.ValidationError):
             restored = tuple(self.decode_arguments(reduced))
-            if restored == tuple(decoded) or self.pack(restored) == self.pack(decoded):  # for NaN
+            # The encodings are compared too, because NaN is not equal to itself.
+            if restored == tuple(decoded) or self.pack(restored) == self.pack(decoded):
                 return reduced if self.is_strict else complete
         raise ValueError("not all nodes run a program that has the new arguments or fields yet")
 
@@ -299,7 +309,8 @@ class Method:
         if self.decode_result is None:
             return value if type(value) in SCALARS else plain(value, checked)
         if self.returns_time and type(value) is datetime and value.tzinfo is UTC:
-            return value  # it cannot be changed, and has no offset to lose
+            # A datetime in UTC needs no copy: it is immutable, and has no offset to lose.
+            return value
         source = value
         data = ENCODER.encode(value)
         if 0xFF in data and checked and offsets.may_have_offsets(value, data):
@@ -382,7 +393,8 @@ def field_keys(kind: object, seen: set[int]) -> Iterator[str]:
 
 def check_depth(data: bytes, decoded: Sequence[object]) -> None:
     """Raise ValueError if a state that keeps these arguments would be too deep to be saved."""
-    with suppress(TypeError):  # its keys are not plain data
+    # Decoding raises TypeError for a map whose keys are not plain data.
+    with suppress(TypeError):
         level = [DECODER.decode(data)]
         for _ in range(SHALLOW):
             if not (level := gc.get_referents(*level)):

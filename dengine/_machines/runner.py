@@ -62,11 +62,14 @@ if TYPE_CHECKING:
     from dengine._core.store.machine_log import MachineLog
 
 UNSAVED_BYTES = 64 << 20  # while `save` fails, reject new commands beyond this backlog
-COMPARE_MS = 60_000  # nodes compare their states this often, by command timestamps,
-COMPARE_BYTES = 16 << 20  # and after this many bytes of commands
+# Nodes compare their states every COMPARE_MS, by the commands' timestamps, and also after every
+# COMPARE_BYTES of commands.
+COMPARE_MS = 60_000
+COMPARE_BYTES = 16 << 20
 MAX_OUTCOMES = 50_000  # commands in one record
 BATCH = 64  # commands taken from the log at a time
-UNDO_SHARE = 0.1  # of its time, which a node may spend on undoing refusals without a warning
+# A node may spend this share of its time on undoing refusals before it logs a warning.
+UNDO_SHARE = 0.1
 MAX_UNTIL_S = 1e9  # the compiled loop takes a deadline in nanoseconds, and no infinity
 
 T = TypeVar("T")
@@ -82,7 +85,8 @@ class Action(Enum):
     SKIP = auto()  # it has not run; report what the log records
 
 
-# By the outcome that the log records, if it has a failure yet, and the one here. None is a success.
+# The key is the failure that the log records for a command, and the outcome on this node. None
+# means a success, or in the log, that no failure is recorded yet.
 ACTIONS: dict[tuple[Raised | None, Raised | None], Action] = {
     (None, None): Action.KEEP,
     (None, Raised.REFUSED): Action.KEEP,
@@ -113,8 +117,9 @@ class Runner(MachineSet):
         self.verdicts = Verdicts(0)
         self.settled = 0  # this node's outcomes match the log's up to here
         self.outvoted = 0  # the checkpoint at which the state lost a comparison; see divergence.py
-        self.is_vote_final = False  # no further report can change that
-        self.copied = 0  # comparisons up to this command are of a state that it has replaced
+        self.is_vote_final = False  # no further report can change `outvoted`
+        # Comparisons up to this command concern a state that the node has since replaced by a copy.
+        self.copied = 0
         self.durable = -1  # the last command in the state with which the node has started
         self.changed: set[bytes] = set()  # keys whose code no longer repeats a logged refusal
         self.unreplayable = 0  # the last command that caused a ReplayError
@@ -129,8 +134,9 @@ class Runner(MachineSet):
         self.undecided: dict[int, Raised] = {}  # commands that raised here, without a verdict yet
         self.errors: dict[int, str] = {}  # the exception of each undecided command
         self.missing = 0  # the number of a command that the program lacks, or 0
-        self.missing_key = b""  # and its key
-        self.held: deque[tuple[int, ResultOrError]] = deque()  # with their command numbers
+        self.missing_key = b""  # the key of that command
+        # These are the results that callers await, with their command numbers.
+        self.held: deque[tuple[int, ResultOrError]] = deque()
         self.on_command: Callable[[bytes], None] | None = None  # called after each command
 
     def skim(self, machine_log: MachineLog) -> None:
@@ -161,7 +167,8 @@ class Runner(MachineSet):
         self.context.number = self.settled = machine_log.state_number
         self.forget_commands()
         for results in self.cache.awaited.copy().values():
-            results.clear()  # the log may record other outcomes
+            # The results are dropped, because the log may record other outcomes.
+            results.clear()
         self.machine_log = machine_log
 
     def restore(self, save: Save) -> None:
@@ -192,7 +199,8 @@ class Runner(MachineSet):
             return 0
         first = next(iter(self.undecided))
         confirmed = self.verdicts.confirmed
-        if first == self.missing:  # it can have no outcome here, so it blocks as soon as it is next
+        if first == self.missing:
+            # A missing command can have no outcome here, so it blocks as soon as it is next.
             return first if first <= confirmed + 1 else 0
         return first if first <= confirmed else 0
 
@@ -217,15 +225,19 @@ class Runner(MachineSet):
         if self.stuck or self.missing:  # keep reading: a peer's state arrives in the log
             self.batch += machine_log.take(max(0, self.verdicts.read - machine_log.taken))
             return False
-        try:  # report results before new, maybe slow commands
+        try:
+            # If outcomes have just become final, their callers get the results before any new
+            # commands run, which may be slow.
             if self.settled <= before or self.verdicts.confirmed == self.verdicts.read:
                 self.run_commands(machine_log, until, awaited)
-        except ReplayError:  # find that command, and treat it like any other
+        except ReplayError:
+            # Run the log again, so that the command that raised is treated like any other.
             if self.unreplayable == self.number:
                 raise
             self.unreplayable = self.number
             self.restart(machine_log)
-        self.read_verdicts(machine_log)  # the commands may have taken long
+        # Running the commands may have taken long enough for new verdicts to arrive.
+        self.read_verdicts(machine_log)
         if self.saver.saves:
             self.compact()
         if self.saver.is_due(machine_log):
@@ -248,7 +260,7 @@ class Runner(MachineSet):
             self.position, reason = self.context.run(
                 self.batch,
                 self.position,
-                self.compiled_handlers,  # it leaves any other command to `finish_command`
+                self.compiled_handlers,  # the loop leaves other commands to `finish_command`
                 awaited,
                 self.held,
                 for_caller,
@@ -313,11 +325,13 @@ class Runner(MachineSet):
         if self.count(command):
             self.checkpoint()
         if not (is_kept or action is Action.SKIP) and self.saver.is_worth_it():
-            self.save_now()  # so that the next rollback has little to replay
+            # Saving now leaves the next rollback little to replay.
+            self.save_now()
 
     def skips(self, key: bytes, recorded: Raised, awaited: Container[int]) -> bool:
         """Return whether the current command, whose failure the log records, need not run."""
-        if recorded is Raised.UNDONE:  # only its caller needs it to run, for the message
+        if recorded is Raised.UNDONE:
+            # The command changed nothing, so it runs only to give a waiting caller its message.
             is_awaited = self.number in awaited or self.context.seed in self.cache.awaited
             return not is_awaited or key not in self.handlers
         if recorded is Raised.REFUSED:
@@ -391,11 +405,13 @@ class Runner(MachineSet):
             self.settled = min(self.verdicts.confirmed, decided)
         if (received := self.verdicts.received) is None:
             return
-        # If it can, it first runs the commands, as they continue the search for the cause.
+        # Unless the runner is stuck, it runs the commands up to the received state before adopting
+        # it, because they continue the search for the cause of the divergence.
         reached = self.verdicts.read if self.stuck else self.number
         if received.sender == 0:
             self.verdicts.received = None
-            if received.number > self.durable and self.peers():  # of the node that this one joined
+            # This is the state of the single node that this one has joined.
+            if received.number > self.durable and self.peers():
                 adopt(received, machine_log)
                 self.durable = received.number
                 self.restart(machine_log)
@@ -411,7 +427,8 @@ class Runner(MachineSet):
 
         It ends before a command that failed, unless `may_fail` accepts that command's number.
         """
-        last_run = self.number - 1 if self.missing else self.number  # a missing one has no outcome
+        # A command that the program lacks has no outcome.
+        last_run = self.number - 1 if self.missing else self.number
         last = min(last_run, self.settled + MAX_OUTCOMES)
         for number, raised in self.undecided.items():
             if raised is Raised.FAILED and not may_fail(number):
@@ -470,7 +487,9 @@ class Runner(MachineSet):
         self.undo(command)
         in_main = threading.current_thread() is threading.main_thread()
         if in_main and not isinstance(error, Exception):
-            try:  # on a rerun, sys.exit() recurs but Ctrl-C does not
+            try:
+                # Run the command again to find the source: its own sys.exit() recurs, but Ctrl-C
+                # does not.
                 self.execute(command)
             except BaseException as again:
                 if type(again) is not type(error):
@@ -516,7 +535,8 @@ class Runner(MachineSet):
             brief = RequestError(f"the command {name} {stored or how}: {effect}")
         _, cache_result, _ = CommandContext().enter(command)
         if cache_result:
-            if not refused and settled_number(command) is not None:  # some nodes never run it
+            if not refused and settled_number(command) is not None:
+                # Some nodes never run the command, so the cached message cannot name its exception.
                 brief = RequestError(f"the command {name} failed: nothing was changed")
             self.remember(brief, ok=False, detail=detail)
             self.failed[self.number] = brief

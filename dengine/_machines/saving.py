@@ -23,7 +23,7 @@ SAVED_BYTES = 4 << 20  # save the state again after this many bytes of commands
 QUICK_S = 0.005  # a state that takes longer to save is saved in a child process
 QUICK_BYTES = 1 << 20  # a loaded state below this size is assumed to be quick to save
 RETRY_S = 10.0  # delay after a failed save
-LOADS_PER_SAVE = 5  # about what saving a state costs
+LOADS_PER_SAVE = 5  # saving a state costs about as much as this many loads
 
 log = later.Logger("dengine.machines")
 
@@ -42,7 +42,7 @@ class Job(NamedTuple):
     """A save in progress."""
 
     save: Save  # without its state
-    resets: int  # of the Saver when it began
+    resets: int  # `Saver.resets` when the save began
     callback: Callable[[bytes], None]  # receives the state on success
 
 
@@ -56,7 +56,7 @@ class Saver:
         self.saved_bytes = SAVED_BYTES
         self.loads_per_save = LOADS_PER_SAVE
         self.replay_s = 0.0  # time that rollbacks have spent on replays since the last save
-        self.load_s = 0.0  # and that the last one took to load the state
+        self.load_s = 0.0  # time that the last rollback took to load the state
         self.quick = True  # whether the state can be saved without forking
         self.child: fork.Child | None = None  # while it is saving the state
         self.finished: list[tuple[Job, bytes | None, str]] = []  # another thread appends to it

@@ -60,9 +60,14 @@ on_dump: ContextVar[Callable[[Values, bytes], None] | None] = ContextVar("on_dum
 
 PROTOCOL = 5
 DIGEST = 8  # size of the leading hash, which is equal for equal data even if the pickles differ
-UNSET = "-"  # among a record's fields: the names of those that must not get a default
-MODEL = ""  # among a model's fields: the names of the set ones, its extras and its private ones
-DELETED = b"\0deleted"  # precedes the second pickle, since a subclass may append data of its own
+# Among a record's saved fields, this key holds the names of those that must not get a default.
+UNSET = "-"
+# Among a model's saved fields, this key holds the names of the fields that were set, its extra
+# fields and its private attributes.
+MODEL = ""
+# This marker precedes the second pickle, which lists the deleted attributes. It is needed because a
+# subclass may append data of its own.
+DELETED = b"\0deleted"
 PLAIN = frozenset(
     (
         type(None),
@@ -92,7 +97,7 @@ PLAIN = frozenset(
         re.Pattern,
     )
 )
-CONTAINERS = (list, dict, deque)  # the mutable ones that can be part of a cycle
+CONTAINERS = (list, dict, deque)  # the mutable containers that can be part of a cycle
 SAVE_ERRORS = (TypeError, ValueError, KeyError, AttributeError, RecursionError, pickle.PickleError)
 PATHS = (
     pathlib.PurePath,
@@ -102,7 +107,7 @@ PATHS = (
     pathlib.PosixPath,
     pathlib.WindowsPath,
 )
-PUBLIC_MODULES = {"pathlib._local": "pathlib"}  # only Python 3.13 has the former
+PUBLIC_MODULES = {"pathlib._local": "pathlib"}  # only Python 3.13 has pathlib._local
 TEXT = (pathlib.PurePath, IPv4Address, IPv4Network, IPv6Address, IPv6Network)
 SCRIPTS = ("__main__", "__mp_main__")  # the second is the script in a child of multiprocessing
 PYDANTIC_TYPES = ("pydantic.types", "pydantic.networks")  # such as ByteSize and NameEmail
@@ -144,7 +149,8 @@ def is_plain(kind: object) -> bool:
         return False
     if field_names(kind) is not None or is_text(kind) or is_offset(kind):
         return True
-    if kind in (date, datetime):  # under freezegun, these are its subclasses
+    # Under freezegun, these two names refer to its subclasses, which PLAIN may lack.
+    if kind in (date, datetime):
         return True
     return kind in PLAIN or issubclass(kind, Enum) or kind.__module__ in PYDANTIC_TYPES
 
@@ -196,14 +202,18 @@ def record(kind: type, values: Values) -> object:
     if not new or is_dataclass_or_attrs(kind):
         return restore(kind, values)
     copier = ByName(out := io.BytesIO(), PROTOCOL)
-    copier.build = restore  # for a copy that, unlike `deepcopy`, runs no initializer
+    # The copy is made with `restore`, which, unlike `deepcopy`, runs no initializer.
+    copier.build = restore
     copier.dump(values)
     copy = pickle.loads(out.getvalue())
     source = initialized(kind, copy)
     found = [name for name in new if hasattr(source, name)]
-    with suppress(TypeError, ValueError, RecursionError):  # the copy is no longer plain data
+    # An error means that the initializer has put something into the copy that is not plain data.
+    with suppress(TypeError, ValueError, RecursionError):
         if found and canonical(copy) == canonical(values):
-            source = initialized(kind, values)  # so that new fields refer to the loaded objects
+            # The initializer left the copy unchanged, so it runs again on the real values. That
+            # makes the new fields refer to the loaded objects.
+            source = initialized(kind, values)
     derived = {name: getattr(source, name) for name in found}
     instance = restore(kind, values | {name: derived[name] for name in found if name in names})
     for name in filter(private.__contains__, found):
@@ -220,7 +230,8 @@ def initialized(kind: type, values: Values) -> object:
                 **{name: values[name] for name in field_names(kind) or () if name in values}
             )
         instance = restore(kind, values)
-        if kind.__private_attributes__:  # makes pydantic set their defaults
+        if kind.__private_attributes__:
+            # With None here, `model_post_init` gives the private attributes their defaults.
             object.__setattr__(instance, "__pydantic_private__", None)
         instance.model_post_init(None)
     except Exception as error:  # the application's code may raise anything
@@ -258,7 +269,8 @@ def restore(kind: type, values: Values) -> Any:
         if isinstance(instance, msgspec.Struct):
             delattr(instance, name)
         else:
-            object.__delattr__(instance, name)  # also if it is frozen
+            # Unlike `delattr`, this works on a frozen instance too.
+            object.__delattr__(instance, name)
     if found:
         found.lacking.update(f"{kind.__name__}.{name}" for name in dropped_fields(instance, saved))
     return instance
@@ -281,7 +293,8 @@ def defaults_in(kind: type, values: Values) -> Values:
     """Return what each field of a record would be if it had not been saved."""
     defaults = {}
     for name in field_names(kind) or ():
-        with ignoring(Exception):  # it has no default, or a factory or setter raises
+        # A field is left out if it has no default, or if a factory or setter raises.
+        with ignoring(Exception):
             others = {key: each for key, each in values.items() if key != name}
             defaults[name] = getattr(restore(kind, others), name)
     return defaults
@@ -341,10 +354,12 @@ def dataclass_from(kind: type, names: tuple[str, ...], values: Values) -> object
             object.__setattr__(instance, name, value)
     for name, value in managed.items():
         with suppress(AttributeError, KeyError):
-            if getattr(instance, name) == value:  # another attribute holds it
+            if getattr(instance, name) == value:
+                # The value has been restored through another attribute already.
                 continue
         object.__setattr__(instance, name, value)
-        if name in getattr(instance, "__dict__", ()):  # the setter may have converted it again
+        if name in getattr(instance, "__dict__", ()):
+            # The setter may have converted the value a second time, so the saved one is put back.
             vars(instance)[name] = value
     return instance
 
@@ -369,7 +384,8 @@ def model_from(kind: type[BaseModel], values: Values) -> BaseModel:
             fields[name] = values[name] if name in values else extra[name]
         elif not field.is_required():
             fields[name] = field.get_default(call_default_factory=True, validated_data=fields)
-    # Without the writer's list of fields, another name may be a field that was removed.
+    # Without the writer's list of fields, a name that is no field now may be a field that was
+    # removed, so it is restored only if it is private or a cached property.
     is_listed = (found := reading.get()) is not None and full_name(kind) in found.defaults
     for name, value in values.items():
         if name == MODEL or name in fields:
@@ -398,7 +414,8 @@ def struct_or_tuple_from(kind: Any, names: tuple[str, ...], values: Values) -> o
         instance = kind(**fields)
     else:
         instance = without_post_init(kind)(**fields)
-        vars(object)["__class__"].__set__(instance, kind)  # also if it is frozen
+        # Setting the class through the descriptor works on a frozen instance too.
+        vars(object)["__class__"].__set__(instance, kind)
     if values and hasattr(instance, "__dict__"):
         vars(instance).update(values)
     return instance
@@ -430,7 +447,7 @@ def saved_fields(value: Any) -> Values:
         values[UNSET] = unset
     values |= getattr(value, "__dict__", {})
     values.pop("__orig_class__", None)  # left by a call such as Box[int](1)
-    values.pop("_sa_instance_state", None)  # a row's link to its session
+    values.pop("_sa_instance_state", None)  # SQLAlchemy's link from a row to its session
     return values
 
 
@@ -438,12 +455,13 @@ class ByName(pickle.Pickler):
     """Pickles fields by name, so that a later version of the program can add fields."""
 
     build: Callable[[type, Values], object] = staticmethod(record)
-    unused: Unused | None = None  # it collects them
+    unused: Unused | None = None  # if set, the pickler collects the unused defaults here
 
     def reducer_override(self, value: Any) -> Any:
         kind: type = type(value)
         names = field_names(kind)
-        if isinstance(value, Enum):  # early releases of Python 3.11 would refer to `getattr`
+        # The reduction that early releases of Python 3.11 use for enums refers to `getattr`.
+        if isinstance(value, Enum):
             return kind, (value._value_,)
         if is_offset(kind):
             return timezone, (value.utcoffset(None),)
@@ -463,7 +481,8 @@ class Canonical(ByName):
     """Produces equal bytes for equal data, and rejects anything that is not plain data."""
 
     def persistent_id(self, value: object) -> object:
-        if type(value) is set or type(value) is frozenset:  # their order differs between processes
+        # Sets are sorted, because their order differs between processes.
+        if type(value) is set or type(value) is frozenset:
             return sorted(map(canonical, value))
         kind = value if isinstance(value, type) else type(value)
         if not (is_plain(kind) or value is record or value is re.compile):
@@ -504,7 +523,9 @@ class Numbered(Canonical):
     def __init__(self, out: io.BytesIO) -> None:
         super().__init__(out, PROTOCOL)
         self.fast = True
-        self.visited: dict[int, tuple[int, object]] = {}  # by id; with the object, to keep that
+        # By id, this holds each object's number, and the object itself so that its id is not
+        # reused.
+        self.visited: dict[int, tuple[int, object]] = {}
 
     def persistent_id(self, value: object) -> object:
         if id(value) in self.visited:
@@ -526,12 +547,14 @@ class Linked(ByName):
         if (names := field_names(kind)) is None:
             return reduced
         _, (_, values) = reduced
-        if is_model(kind):  # it copies these when it is built, so they must be complete by then
+        if is_model(kind):
+            # A model copies these containers when it is built, so they must be complete by then.
             values[MODEL] = tuple(map(shallow_copy, values[MODEL]))
         if not (is_dataclass_or_attrs(kind) and is_mutable(kind)) or with_setters(kind):
             return reduced
         first = [name for name in names if is_constant(values.get(name))]
-        fields = {name: values.pop(name) for name in (*first, UNSET) if name in values}  # for hash
+        # Constant fields are set when the object is created, because its hash may depend on them.
+        fields = {name: values.pop(name) for name in (*first, UNSET) if name in values}
         needs_setattr = hasattr(kind, "__slots__") and not hasattr(kind, "__setstate__")
         return record, (kind, fields), (None, values) if needs_setattr else values
 
@@ -617,7 +640,8 @@ def loses_ordered_keys(data: bytes) -> bool:
 def canonical(value: object) -> bytes:
     out = io.BytesIO()
     pickler = Acyclic(out, PROTOCOL)
-    pickler.fast = True  # no memo: it depends on the identity of objects
+    # The memo is turned off, because it would make the bytes depend on the identity of objects.
+    pickler.fast = True
     pickler.dump(value)
     return out.getvalue()
 
@@ -648,8 +672,9 @@ def dump_pickle(pickler: type[ByName], attributes: Values, unused: Unused | None
     out = io.BytesIO()
     writer = pickler(out, PROTOCOL)
     writer.unused = unused
-    # Pickle would name these by a module that other Pythons lack, where 0.10 could not load them.
-    # So they are written first and put into its memo. `Machine.save` must keep its bytes.
+    # Pickle would name these path classes by a module that other versions of Python lack, and there
+    # 0.10 could not load them. So they are written first, under their public names, and put into
+    # the pickler's memo. `Machine.save` skips this, because its bytes must not change.
     moved = [kind for kind in PATHS if kind.__module__ != "pathlib" and unused is not None]
     for kind in moved:
         out.write(pickle.GLOBAL + f"pathlib\n{kind.__name__}\n".encode())
@@ -669,7 +694,8 @@ def dump_checked(attributes: Values, unused: Unused | None, digest_with: DigestO
         data = digest + dump_pickle(Linked, attributes, unused)
         if digest_with(loads(data), True) == digest and not loses_ordered_keys(data):
             return data
-    digest_of(attributes, with_cycles=True)  # names an attribute that pickle cannot write
+    # If pickle cannot write an attribute, this call raises an error that names it.
+    digest_of(attributes, with_cycles=True)
     raise TypeError("the attributes cannot be saved: they have a cycle that cannot be restored")
 
 
@@ -722,7 +748,8 @@ def loads(data: bytes, initial: bytes = b"", machine_module: str = "") -> Values
         for name in found.defaults.get("", {}).keys() - attributes if found else ():
             saved.pop(name, None)
         if unpickler.unknown:
-            digest_of(saved, with_cycles=True)  # raises if a value still needs one
+            # This raises if a remaining value still needs one of the unknown classes.
+            digest_of(saved, with_cycles=True)
     except SAVE_ERRORS:
         if unpickler.unknown:
             raise TypeError(

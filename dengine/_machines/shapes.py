@@ -79,7 +79,8 @@ def remove_class_fields(part: Part, unknown: Collection[str]) -> None:
     given, kept = paired(data, value)
     if given is None or kept is None:
         return
-    if isinstance(value, Mapping):  # its keys may be encoded, but keep their order
+    if isinstance(value, Mapping):
+        # The written keys may be encoded, but they keep their order, so match by position.
         given = dict(zip(kept, given.values(), strict=False))
     for key, member in given.items():
         if type(member) not in SCALARS and key in kept:

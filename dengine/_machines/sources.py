@@ -20,7 +20,8 @@ from tokenize import TokenError
 
 from dengine._digest import blake2b
 
-modules: weakref.WeakKeyDictionary[type, bytes] = weakref.WeakKeyDictionary()  # as imported
+# For each class, this holds the source of its module as it was when the class was imported.
+modules: weakref.WeakKeyDictionary[type, bytes] = weakref.WeakKeyDictionary()
 # When each of those files was last modified, and when it was installed, in nanoseconds.
 times: weakref.WeakKeyDictionary[type, tuple[int, int]] = weakref.WeakKeyDictionary()
 ZERO_COUNTS = ("is_async", "level", "simple", "value")  # the fields in which 0 is not empty
@@ -31,8 +32,8 @@ class Form(IntEnum):
     """The ways to hash a tree. They agree for most code."""
 
     OWN = 0
-    PARSED = 1  # that of 0.10, which took f-strings as Python had parsed them
-    LAZY = 2  # that of 0.10 on Python 3.15, which counted a new field of imports
+    PARSED = 1  # the form of 0.10, which took f-strings as Python had parsed them
+    LAZY = 2  # the form of 0.10 on Python 3.15, which counted a new field of imports
 
 
 def remember(kind: type) -> None:
@@ -49,8 +50,10 @@ def read_module(kind: type) -> bytes:
     """Return the file that defines a class as it is now, or b"" if it has no source."""
     module = sys.modules.get(kind.__module__)
     path = getattr(module, "__file__", None)
-    read = getattr(getattr(module, "__loader__", None), "get_data", None)  # also from an archive
-    if isinstance(path, str) and path.endswith(".py"):  # compiled files vary with the platform
+    # The loader can also read a module from an archive.
+    read = getattr(getattr(module, "__loader__", None), "get_data", None)
+    # Only source files count, because compiled files vary with the platform.
+    if isinstance(path, str) and path.endswith(".py"):
         with suppress(OSError):
             return read(path) if read else Path(path).read_bytes()
     return b""
@@ -108,7 +111,8 @@ def outline(node: object, without: Collection[str] = (), form: Form = Form.OWN) 
         return [outline(each, without, form) for each in node if not has_no_effect(each)]
     if isinstance(node, ast.Constant):
         return ascii(node.value)
-    if isinstance(node, ast.JoinedStr):  # some versions add empty parts
+    if isinstance(node, ast.JoinedStr):
+        # Empty parts are dropped, because only some versions of Python add them.
         parts = [each for each in node.values if getattr(each, "value", None) != ""]
         return "f", outline(parts if form else joined(parts), without, form)
     if not isinstance(node, ast.AST):

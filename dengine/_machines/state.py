@@ -43,9 +43,11 @@ from dengine.errors import ConfigError, FormatError, Refused, RequestError
 
 FORMAT = 1  # of `SavedState`
 UNUSED = b"\0initial"  # follows an automatically saved initial state; `Machine.load` ignores it
-NOTES = "\0notes"  # they are saved like an unused machine, and are not compared
-DIGESTS = "\0digests"  # likewise, by machine; absent while a member runs 0.10
-CORRECTIONS = "\0corrections"  # likewise, those of the ResultCache
+# The next three are saved under these names as if they were unused machines. The notes are not
+# compared between nodes.
+NOTES = "\0notes"
+DIGESTS = "\0digests"  # each machine's digest; absent while a member runs 0.10
+CORRECTIONS = "\0corrections"  # the corrections of the ResultCache
 USED = "\0used"  # this entry of `Notes.defaults`, which 0.10 ignores, has the used command keys
 REMOVED_FIELDS = "DENGINE_REMOVED_FIELDS"
 
@@ -149,14 +151,16 @@ class MachineSet:
         }
         self.assignments: list[Assignments] = []
         for machine in machines.values():
-            if type(machine).load is not Machine.load:  # that one replaces all attributes
+            # The default `load` replaces all attributes, so only a custom one needs the original.
+            if type(machine).load is not Machine.load:
                 keep_original(machine, machines.values())
                 self.assignments.append(Assignments(machine))
             attachment(machine).context = self.context
         self.node = 0  # this node's ID
         self.peers: Callable[[], list[int]] = list  # returns the other members' IDs
         self.decimal_context = decimal.getcontext().copy()
-        self.decimal_settings: object = decimal_settings(self.decimal_context)  # None: changed
+        # This becomes None once a machine has changed the settings.
+        self.decimal_settings: object = decimal_settings(self.decimal_context)
         self.cache = ResultCache()
         hashes = {name: self.initial_hashes(name) for name in machines}
         self.versions = Versions(machines, self.methods, hashes, self.initial_digests())
@@ -167,7 +171,7 @@ class MachineSet:
         self.used: set[bytes] = set()  # the keys of the commands that the log has had
         self.compiled_handlers: dict[bytes, tuple[Handler, DecodeArguments]] = {}  # see `note_use`
         self.edited: dict[bytes, str] = {}  # commands that must not run -> why; see `edits`
-        self.basis: object = None  # what the last two were derived from
+        self.basis: object = None  # what `compiled_handlers` and `edited` were derived from
         self.follow_announcements()
         self.ignore_internal_commands()
         self.handlers[ANNOUNCE] = self.record, DECODER.decode
@@ -218,11 +222,14 @@ class MachineSet:
         if self.basis == (announced, self.unsaved):
             return
         self.basis = announced, self.unsaved
-        self.compiled_handlers.clear()  # in place, as the compiled loop may be using it
+        # The dict is cleared in place, because the compiled loop may be using it.
+        self.compiled_handlers.clear()
         self.edited = edited = self.edits(self.versions.differing(announced))
         for key, machine, method in runnable_commands(self.methods):
             decode: DecodeArguments = method.decode
-            # A field that any member lacks is logged only with its default. The check is slow.
+            # Checking for lost fields is slow. It is skipped if a member has announced no field
+            # that this program lacks, because a field that any member lacks is logged only with its
+            # default.
             shapes = [[*map(str, each[key.decode()])] for each in announced if key.decode() in each]
             if method.fields and all(lacking(method.shape, shape) for shape in shapes):
                 decode = partial(decode_whole, self.machines[machine], method)
@@ -369,7 +376,8 @@ class MachineSet:
         programs = [saved.announcements.get(each, {}) for each in (self.node, *self.peers())]
         # A node of 0.10 compares the results until every member has announced its hashes.
         if all(any(key.endswith(HASH) for key in each) for each in programs):
-            saved.results.clear()  # a set in a result has another order on each node
+            # Results are not compared, because a set in a result has another order on each node.
+            saved.results.clear()
         return ENCODER.encode(saved._replace(machines=machines))
 
     @deterministic

@@ -167,7 +167,8 @@ class ThreadRunner:
         try:
             raise value
         finally:
-            del value  # it would form a cycle with this frame
+            # The exception would form a reference cycle with this frame.
+            del value
 
 
 class ThreadCalls:
@@ -205,7 +206,9 @@ class ThreadCalls:
                 if runner.in_command:
                     return run_query(machine, method, decoded)
                 runner.run_until(0, store)
-                if runner.runner.settled < runner.runner.number:  # no space for the outcomes
+                if runner.runner.settled < runner.runner.number:
+                    # There was no space to record the outcomes, so `at_settled` replays commands in
+                    # this thread.
                     runner.running_thread = get_ident()
                 try:
                     return runner.runner.at_settled(lambda: run_query(machine, method, decoded))

@@ -34,7 +34,8 @@ MARKS = {"command", "query", "was"}  # dengine's decorators
 MARK_OPTIONS = {"version", "formerly", "retired", "same_effect"}
 CONSTRUCTION = {"__init__", "__new__", "__post_init__", "__attrs_post_init__", "__init_subclass__"}
 CONSTRUCTION |= {"model_post_init", "model_config", "Config", "_missing_"}
-DECLARATIONS = {"__slots__", "__match_args__", "__doc__"}  # they only repeat the fields
+# These only repeat what the fields declare.
+DECLARATIONS = {"__slots__", "__match_args__", "__doc__"}
 RECORDS = {"BaseModel", "NamedTuple", "SQLModel", "Struct", "dataclass", "define", "frozen"}
 SELF = "self"
 
@@ -53,7 +54,7 @@ class Definition:
 
 @dataclass(eq=False)
 class Class:
-    name: str  # SELF for those of the machine
+    name: str  # SELF for the machine's classes
     module: str
     bases: list[str]
     is_enum: bool = False
@@ -80,7 +81,8 @@ def used_by(kind: type, method: Method) -> dict[str, str]:
         with suppress(*sources.UNPARSABLE):
             program = Program(kind)
             found.update({each: program.hashes(each) for each in program.commands})
-        used[kind] = found  # only now, since another thread may ask meanwhile
+        # The result is published only when complete, since another thread may ask meanwhile.
+        used[kind] = found
     return used[kind].get(method, {})
 
 
@@ -100,7 +102,8 @@ class Program:
             self.add_module(module, [*statements(ast.parse(source).body, [], paths)])
 
         self.live: set[Class] = set()  # the classes whose instances a command may meet
-        self.held: dict[str, set[Class]] = defaultdict(set)  # by the attribute that they are put in
+        # These are the same classes, by the attribute that their instances are put in.
+        self.held: dict[str, set[Class]] = defaultdict(set)
         self.is_passed = False  # the machine is given to other code, which may use its members
         self.commands: dict[Method, Definition] = {}
         for method in methods_of(kind).values():
@@ -113,7 +116,8 @@ class Program:
 
     def hashes(self, command: Method) -> dict[str, str]:
         code = defaultdict(list)
-        for each in self.reach([self.commands[command]]):  # the order decides a global's value
+        # The definitions come in source order, which decides a global's value.
+        for each in self.reach([self.commands[command]]):
             code[each.name].append(ascii(each.code))
         return {name: sources.syntax_hash(found) for name, found in code.items()}
 
@@ -138,7 +142,8 @@ class Program:
             elif not isinstance(node, ast.AnnAssign) or node.value:
                 for name in sorted(bound if isinstance(node, FUNCTIONS) else bound | modified):
                     self.globals[module, name].append(self.define(name, module, statement))
-            if isinstance(node, (*FUNCTIONS, ast.ClassDef)):  # a decorator may register it
+            # A decorator may register the definition in a global that it modifies.
+            if isinstance(node, (*FUNCTIONS, ast.ClassDef)):
                 for name in modified:
                     link = self.add(f"{name}[{node.name}]", module, None)
                     link.mentions.append(Mention(Kind.GLOBAL, node.name))
@@ -197,7 +202,8 @@ class Program:
             if value is not None and last_name(value) == "auto":
                 defined.code = len(owner.fields)
             owner.fields.append(defined)
-        elif is_field or isinstance(value, ast.Call):  # such as attrs.field()
+        elif is_field or isinstance(value, ast.Call):
+            # A call such as attrs.field() declares a default too.
             owner.defaults.append(defined)
 
     def define(
@@ -210,7 +216,8 @@ class Program:
         if isinstance(node, FUNCTIONS):
             decorators = self.decorators(node)
             nodes = [decorators, node.args, node.body]
-            without = ("returns",) if decorators else without  # a decorator may read annotations
+            # Annotations count for a decorated function, because a decorator may read them.
+            without = ("returns",) if decorators else without
         elif isinstance(node, ast.AnnAssign) or is_simple_assignment(node):
             nodes = [node.value]  # type: ignore[attr-defined]
         made = self.add(name, module, sources.outline([conditions, nodes], without), owner=owner)
@@ -252,7 +259,8 @@ class Program:
         for each in (*function.args.posonlyargs, *function.args.args):
             root.mentions += Mentions().of_annotation(each.annotation, is_decoded=True)
         root.owner = next(iter(self.machine), None)
-        if inner.__closure__ and not hasattr(kind, inner.__name__):  # a wrapper hides the method
+        # The function is a wrapper that hides the method, so the method is mentioned by name.
+        if inner.__closure__ and not hasattr(kind, inner.__name__):
             names = [name for name, each in methods_of(kind).items() if each is method]
             root.mentions += [Mention(Kind.OWN, name) for name in names]
         return root
@@ -323,7 +331,8 @@ class Program:
         else:
             for each in (owner for owner in classes if owner.name != SELF):
                 yield from (*each.construction, *each.fields, *each.operators)
-                yield from each.defaults if kind is Kind.GLOBAL else ()  # the log has each value
+                # Decoding needs no defaults, because the log has a value for every field.
+                yield from each.defaults if kind is Kind.GLOBAL else ()
 
     def positions(self, name: str, module: str, order: list[str]) -> list[Definition]:
         if (module, name) not in self.globals:

@@ -26,8 +26,9 @@ from dengine._core.calls.machines import build_command
 from dengine._machines.method import DECODER, ENCODER
 from dengine._machines.versions import ANNOUNCE, Announcement
 
-# First command, last command, refused commands, failed commands. A refusal that was undone is
-# among the failed ones, which are all undone, and is marked there by adding its negative number.
+# The arguments are the first command, the last command, the refused commands and the failed
+# commands. All failed commands are undone. A refusal that was undone is therefore listed as failed,
+# and is marked by also listing its negated number.
 OUTCOMES = b"@outcomes"
 VOTE = b"@vote"  # replay only: node, refused commands, failed commands, nodes that must vote
 CONFIRM = b"@confirm"  # replay only: it carries just the number in its header
@@ -40,7 +41,7 @@ class Raised(Enum):
     """How a command has ended if it did not succeed."""
 
     FAILED = auto()  # it was undone, so replays skip it
-    UNDONE = auto()  # the same for Refused
+    UNDONE = auto()  # it raised Refused and was undone, so replays skip it
     REFUSED = auto()  # it raised Refused and was not undone, so replays run it
 
 
@@ -77,7 +78,7 @@ class Verdicts:
     """The outcomes recorded in the log. The core's `look_ahead` updates it ahead of the runner."""
 
     def __init__(self, start: int) -> None:
-        self.read = start  # last command read; `start` is the saved state's
+        self.read = start  # the last command read, at first that of the saved state
         self.confirmed = start  # outcomes are final up to this command
         self.first = 0  # where the last OUTCOMES that counted began
         self.failed: dict[int, Failure] = {}
@@ -86,7 +87,8 @@ class Verdicts:
         self.requests: dict[int, int] = {}  # pending state requests: node -> command number
         self.pieces: dict[Transfer, bytearray] = {}
         self.received: StateAfter | None = None  # the newest complete state in the log
-        self.announced: dict[int, Announcement] = {}  # the newest ones, if they follow `start`
+        # These are the nodes' newest announcements, for those that have announced after `start`.
+        self.announced: dict[int, Announcement] = {}
 
     def take(self, key: bytes, data: bytes) -> None:
         """Process an internal command."""

@@ -24,7 +24,8 @@ USES = "@uses"
 DIGEST = "@digest"
 UNDO = "@undo"
 INITIAL = ".@initial."
-MAX_ANNOUNCED_BYTES = 512 << 10  # beyond this, it omits details, to fit into a command
+# An announcement beyond this size omits details, so that it fits into a command.
+MAX_ANNOUNCED_BYTES = 512 << 10
 
 # MACHINE.COMMAND              its versions
 # MACHINE.COMMAND/VERSION      that version's `Method.shape`
@@ -33,7 +34,7 @@ MAX_ANNOUNCED_BYTES = 512 << 10  # beyond this, it omits details, to fit into a 
 # MACHINE.COMMAND/VERSION@uses since 0.11, that version's `Source.announced_uses`
 # MACHINE.@initial.NAME@hash   since 0.10, the hash of an attribute's initial value
 # MACHINE.@initial.NAME@digest since 0.11, the same as digests.py defines it
-# MACHINE.@digest              since 0.11, present as it can compare states in that way
+# MACHINE.@digest              since 0.11, present if the node can compare states by digest
 # MACHINE.@undo                since 0.10, present if it undoes refused commands
 Announcement = Mapping[str, Sequence[int | str]]
 
@@ -156,7 +157,8 @@ class Versions:
                 key = key_of(machine, name, each.version)
                 shapes = [{*peer.get(key.decode(), each.shape)} for peer in announced]
                 unknown[key] = {part for shape in shapes for part in lacking(shape, each.shape)}
-        self.unknown = unknown  # first, as other threads use it for the keys in `agreed`
+        # `unknown` is set first, because other threads look up the keys of `agreed` in it.
+        self.unknown = unknown
         self.agreed = agreed
         return agreed
 
