@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 
     from dengine._machines.base import Machine
 
-POP_CONFLICTS = 3  # after which `pop` reads and deletes in one commit
+POP_CONFLICTS = 3  # after this many conflicts, `pop` reads and deletes in one commit
 T = TypeVar("T")
 M = TypeVar("M", bound="Machine")
 
@@ -230,7 +230,9 @@ class AsyncDatabase(Sealed, AsyncDatabaseBase):
             timeout: As in `put`.
         """
         key = check_key(key)
-        exists = {"key": key, "exists": True}  # a deduplicated retry reports only comparisons
+        # Existence is tested by a comparison, because a deduplicated retry reports only whether the
+        # comparisons held, and not the results.
+        exists = {"key": key, "exists": True}
         touch = {"touch": {"key": key, "ttl": seconds(ttl)}}
         outcome = await self.txn([exists], [touch], fence=fence, timeout=timeout)
         return outcome.succeeded
@@ -263,7 +265,8 @@ class AsyncDatabase(Sealed, AsyncDatabaseBase):
                     return value
                 except NotProposedError:  # the next read shows whether the nodes are down
                     pass
-                except RequestError:  # as for a token without the right to watch
+                except RequestError:
+                    # The single commit is not possible, as with a token that has no right to watch.
                     may_take = False
             await asyncio.sleep(pause)
         if default is NO_DEFAULT:

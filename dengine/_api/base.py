@@ -18,7 +18,8 @@ from dengine.errors import NoSpaceError
 
 if TYPE_CHECKING:
     from dengine._api.leases.threads import LeaseBackend
-else:  # which adds only types
+else:
+    # LeaseBackend adds only types to Backend, so it is not needed at run time.
     from dengine._api.backend._sync import Backend as LeaseBackend
 
 POPITEM_TURN_S = 1.0  # the longest wait for another thread, whose request may be stuck
@@ -27,10 +28,11 @@ POPITEM_TURN_S = 1.0  # the longest wait for another thread, whose request may b
 class DatabaseBase(LeaseBackend):
     """A Store has compiled operators."""
 
-    # It has at most one, since `setdefault` is atomic.
+    # A store has at most one renewer. It is kept in a dict, because `setdefault` is atomic.
     _renewers: dict[None, dengine._api.leases.threads.Renewer]
-    # While a view's `update` reads an iterable: the function that writes the pairs that it has
-    # collected, and its process and thread. Each call of the store runs `_write_deferred` first.
+    # While a view's `update` reads an iterable, this maps the function that writes the collected
+    # pairs to the process and thread of that call. Each call of the store runs `_write_deferred`
+    # first.
     _deferred: dict[Callable[[], None], tuple[int, int]]
 
     if TYPE_CHECKING:  # supplied by Database
@@ -44,7 +46,8 @@ class DatabaseBase(LeaseBackend):
             changes: Sequence[tuple[bytes, bytes | None]],
             progress: dengine._api.many.Progress,
         ) -> None: ...
-        def __len__(self) -> int: ...  # by its subclasses, or a mock of Database would be false
+        # Only subclasses define this. If the base class did, a mock of Database would be false.
+        def __len__(self) -> int: ...
 
     @property
     def _renewer(self) -> dengine._api.leases.threads.Renewer:
@@ -83,13 +86,15 @@ class DatabaseBase(LeaseBackend):
         if not self.delete(key):
             raise KeyError(key)
 
-    def __contains__(self, key: Any) -> bool:  # `get` raises TypeError if it is no key
+    def __contains__(self, key: Any) -> bool:
+        # `get` raises TypeError for an object that cannot be a key.
         return self.get(key) is not None
 
     def __iter__(self) -> Iterator[bytes]:
         return iter(self._iterate("keys", (b"", b"", b"", None, False, False), None, None))
 
-    __reversed__: Any = None  # otherwise Python would use indexes as keys
+    # Without this, `reversed` would call `__getitem__` with indexes as keys.
+    __reversed__: Any = None
 
     def popitem(self) -> tuple[bytes, bytes]:
         """Delete the first key and return it with its value. Raise KeyError if there is none."""

@@ -19,11 +19,17 @@ from dengine._system.clock import monotonic
 from dengine.errors import ClosedError, CompactedError, UnavailableError
 
 IDLE_CHECK_S = 1.0  # watch timeout, after which an idle mirror checks that it is still referenced
-MIN_DELAY_S = 0.1  # after an error; it doubles with each further one
+MIN_DELAY_S = 0.1  # delay after an error; it doubles with each further error
 MAX_DELAY_S = 2.0
-MAX_COMPARED = 1000  # keys; a node compares that many in the time that opening a watch takes
-POLL_S = 0.001  # a watch does not return when only its revision advances
-REOPEN_S = 0.05  # a new watch reports at once, unless its node lags; this doubles each time
+# Up to this many keys are checked by comparisons. A node compares that many in the time that
+# opening a watch takes.
+MAX_COMPARED = 1000
+# The revision is polled this often, because a watch does not return when only its revision
+# advances.
+POLL_S = 0.001
+# A new watch reports its revision at once, unless its node lags. So it is opened again after this
+# time, which doubles with each attempt.
+REOPEN_S = 0.05
 
 
 class State(NamedTuple):
@@ -54,7 +60,7 @@ class Feed:
         self.loaded = 0  # the revision of that read
         self.delay_s = 0.0
         self.is_closed = False
-        self.is_waiting = False  # for the store, so no callback is running
+        self.is_waiting = False  # it is waiting for the store, so no callback is running
 
     async def load(self) -> State:
         """Have a watch accepted, and then read all keys, so that no change falls in between."""
@@ -88,7 +94,8 @@ class Feed:
         except ClosedError:
             raise
         except Exception as error:
-            if not isinstance(error, UnavailableError):  # after which a watch resumes by itself
+            # After an UnavailableError, the watch resumes by itself.
+            if not isinstance(error, UnavailableError):
                 await self.end_watch()
             self.delay_s = min(max(2 * self.delay_s, MIN_DELAY_S), MAX_DELAY_S)
             return error.with_traceback(None)
@@ -116,8 +123,10 @@ class Feed:
         end = monotonic() + seconds
         keys = {"prefix": self.source.prefix}
         compare: Operations = [{**keys, "newest": {"<": revision + 1}}, {**keys, "count": count}]
-        with ignoring(Exception):  # the watch reports an outage
-            if count > MAX_COMPARED:  # each comparison would read all keys
+        # Errors are ignored, because the mirror's own watch reports an outage.
+        with ignoring(Exception):
+            if count > MAX_COMPARED:
+                # Each comparison would read all keys, so the history is searched instead.
                 latest = (await resolve(self.source.txn([], seconds))).revision
                 return await self.search_history(revision, latest, end)
             outcome = await resolve(self.source.txn(compare, seconds))

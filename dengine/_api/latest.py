@@ -16,7 +16,8 @@ class Linearizable:
         self._store = store
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
-        if name.startswith("_"):  # `copy` and `pickle` look for these before there is a store
+        # `copy` and `pickle` look up such names before `_store` is set, which would recurse.
+        if name.startswith("_"):
             raise AttributeError(name)
         return partial(getattr(self._store, name), consistency="linearizable")
 

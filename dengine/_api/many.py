@@ -55,7 +55,8 @@ class Progress:
         if self.count and isinstance(error, Error):
             cause = error
             if isinstance(error, PartialWriteError) and isinstance(error.__cause__, Error):
-                self.count += error.count  # of a call that this one has made
+                # A nested call has failed part of the way, so its progress counts too.
+                self.count += error.count
                 cause = error.__cause__
             raise self.failure(cause) from cause
 
@@ -72,7 +73,8 @@ def fill_batch(
 
     If the call `is_split` into several batches anyway, a client's need not be quite full.
     """
-    add_quickly = getattr(type(batch), "_add_quickly", None)  # not that of a batch in a wrapper
+    # The method is looked up on the class, so that a wrapper does not forward to its batch.
+    add_quickly = getattr(type(batch), "_add_quickly", None)
     if is_split and add_quickly and not len(batch) and add_quickly(batch, changes):
         return len(batch)
     try:

@@ -105,11 +105,14 @@ class BaseMirror(Mapping[bytes, bytes]):
         checked = on_change if isinstance(on_change, Checked) else None
         self._check_value = checked.check if checked else None
         self._on_change = checked.on_change if checked else on_change
-        self._items: dict[bytes, bytes] = {}  # a misfit has its last good value here, or none
+        # A key whose stored value does not fit its type has its last good value here, if any.
+        self._items: dict[bytes, bytes] = {}
         self._misfits: Misfits = {}
-        self._misfit: errors.DecodeError | None = None  # the oldest one, for reads without the lock
+        # The oldest misfit is kept apart, so that it can be read without the lock.
+        self._misfit: errors.DecodeError | None = None
         self._generation = 0
-        self._lock = threading.RLock()  # a signal handler may read in the middle of a read
+        # The lock is reentrant, because a signal handler may read in the middle of a read.
+        self._lock = threading.RLock()
         self._error: errors.Error | None = errors.ClosedError(
             "the mirror is not open; use it inside its `with` block"
         )
@@ -270,7 +273,8 @@ class BaseMirror(Mapping[bytes, bytes]):
             with self._lock:
                 current = self.revision
                 count = len(self._items) + len(self._misfits)
-                if count <= MAX_COMPARED:  # then it must be exact
+                if count <= MAX_COMPARED:
+                    # The count will be compared with the store's, so no key may be counted twice.
                     count -= sum(key in self._items for key in self._misfits)
                 is_comparable = self._generation == self._feed.source.generation()
             if current >= revision and is_comparable:
@@ -294,14 +298,16 @@ class BaseMirror(Mapping[bytes, bytes]):
         """Apply an event, then call `on_change`."""
         changes = []
         with self._lock:
-            # `wait` may have moved past changes that cancel out.
+            # `wait` may have advanced the revision past changes that cancel out. Such an event must
+            # not alter the items.
             items = self._items if event.revision > self.revision else {}
             for change in event.changes:
                 if change.key in misfits:
                     continue
                 previous = items.get(change.key)
                 if self._misfits.pop(change.key, None) and previous is change.value is None:
-                    continue  # it was missing already
+                    # The deleted key had no good value, so it was missing from the mirror already.
+                    continue
                 changes.append(change._replace(previous=previous))
                 if change.value is None:
                     items.pop(change.key, None)
@@ -346,7 +352,8 @@ class BaseMirror(Mapping[bytes, bytes]):
             if threading.current_thread() is threading.main_thread():
                 raise
             log_failed_callback(error)
-        except BaseException as error:  # sys.exit() would end only the thread or task of the mirror
+        except BaseException as error:
+            # SystemExit is logged too, as it would end only the mirror's thread or task.
             log_failed_callback(error)
         return None
 
@@ -370,7 +377,8 @@ class Mirror(BaseMirror):
         if iscoroutinefunction(self._on_change):
             raise errors.RequestError(NOT_AWAITED)
         self._change = threading.Condition()
-        self._pid = os.getpid()  # after a fork by uWSGI, the thread still seems to be alive
+        # The process ID reveals a fork by uWSGI, after which the thread still seems to be alive.
+        self._pid = os.getpid()
         run_blocking(self._begin())
         reference = weakref.ref(self) if self._on_change is None else lambda: self
         self._thread = threading.Thread(
@@ -469,7 +477,8 @@ class AsyncMirror(BaseMirror):
     async def _wait_for_change(self, revision: int, seconds: float) -> bool:
         changed = later.asyncio.Event()
         waiter = later.asyncio.get_running_loop(), changed
-        self._waiting.add(waiter)  # before the check, as the mirror may run in another thread
+        # The waiter is added before the check, because the mirror may run in another thread.
+        self._waiting.add(waiter)
         try:
             if self.revision == revision and self._error is None:
                 async with later.asyncio.timeout(seconds):

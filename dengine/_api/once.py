@@ -115,7 +115,9 @@ class Turn:
         self.lock = self.store.lock(self.name, self.ttl)
         try:
             return self.lock.__enter__()
-        except Error:  # it has tried to release its lease, and another attempt would wait again
+        except Error:
+            # The lock has already tried to release its lease. It is dropped, because another
+            # attempt in `end` would wait again.
             self.lock = None
             raise
 
@@ -146,7 +148,8 @@ async def exclusively(
         try:
             return await task
         finally:
-            del task  # its exception refers to this frame
+            # The task's exception refers to this frame, which would make a reference cycle.
+            del task
 
 
 class Hold:

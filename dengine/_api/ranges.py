@@ -34,7 +34,8 @@ class SingleUse(RangeIterator[T]):
 
     _iterator: Iterator[T]
     _has_begun = False
-    _may_have_ended = False  # not set by the rows of `next`, so that `for` can take the rest
+    # Taking rows with `next` does not set this, so that a `for` loop can take the rest.
+    _may_have_ended = False
     _is_closed = False
 
     @abstractmethod

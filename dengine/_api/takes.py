@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from dengine._api.backend._async import AsyncBackend
     from dengine._api.backend._sync import Backend
 
-EVENT_WAIT_S = 30.0  # for the watch, which may have to fail over
+EVENT_WAIT_S = 30.0  # timeout of the watch, which may have to fail over
 
 
 async def take(

@@ -25,7 +25,8 @@ class AsyncBackend(ABC):
     """
 
     _writes: Writes
-    _waits_for_nodes = True  # if not, a lock's timeout need not limit its requests
+    # If calls never wait for other nodes, a lock's timeout need not limit its requests.
+    _waits_for_nodes = True
 
     @staticmethod
     def _run(coroutine: Coroutine[Any, Any, T]) -> Awaitable[T]:

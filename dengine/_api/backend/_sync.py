@@ -26,7 +26,8 @@ class Backend(ABC):
     """
 
     _writes: Writes
-    _waits_for_nodes = True  # if not, a lock's timeout need not limit its requests
+    # If calls never wait for other nodes, a lock's timeout need not limit its requests.
+    _waits_for_nodes = True
 
     @staticmethod
     def _run(coroutine: Coroutine[Any, Any, T]) -> T:

@@ -44,7 +44,9 @@ RECHECK_S = 1.0  # longest sleep: timers do not advance while the machine is sus
 REVOKE_TIMEOUT_S = 1.0  # timeout for revoking a lease that is lost, or whose task was cancelled
 SIDE_TIMEOUT_S = 0.3  # timeout for the renewer's requests other than renewals
 MIN_TIMEOUT_S = 0.1  # shortest timeout of a request for a lease that is about to be lost
-LATE_S = 1.0  # a renewal that is overdue by this much shows an outage, for twice as long after it
+# A renewal that is overdue by this much indicates an outage. Once it is confirmed, the outage still
+# counts for twice this time.
+LATE_S = 1.0
 ENDED = "it was released by its holder"
 ALREADY_USED = "a lease can be entered only once; create a new one"
 
@@ -59,9 +61,10 @@ def ended_block() -> bool:
     return False
 
 
-# A pickled lease would be a second holder that nothing renews. Every lease has a Block, and pickle
-# refuses a function that it cannot find by its name, which it puts into the error. A `__reduce__`
-# that raises would also stop `copy`, and cloudpickle from sending an unused lock to a worker.
+# A pickled lease would be a second holder that nothing renews, so pickling must fail. Every lease
+# has a Block, and pickle refuses a function that it cannot find by its name. The name set here
+# appears in that error. A `__reduce__` that raises would go too far: it would also stop `copy`, and
+# keep cloudpickle from sending an unused lock to a worker.
 no_block.__qualname__ = ended_block.__qualname__ = "<part of a lock or lease>"
 
 
@@ -102,7 +105,8 @@ class BaseLease:
         return not self._block()
 
     def _begin(self, id: int, sent: float) -> None:
-        process = os.getpid()  # first, so that no interrupt comes between the assignments
+        # This call comes first, so that no interrupt can arrive between the assignments.
+        process = os.getpid()
         self._id = id
         self._sent = sent
         self._why = ""
@@ -113,7 +117,8 @@ class BaseLease:
 
         Leaving the block then revokes it, even after a lost response or an interrupt.
         """
-        self._timeout = SIDE_TIMEOUT_S  # after that, the renewer goes on trying
+        # The timeout for revoking is short, because the renewer goes on trying afterwards.
+        self._timeout = SIDE_TIMEOUT_S
         self._begin(id, now())
 
     def _forget_grant(self) -> None:
@@ -255,7 +260,8 @@ class Renewals(Generic[L]):
     def confirm(self, due: dict[int, L], gone: Collection[int], sent: float) -> None:
         gone = set(gone)
         for id, lease in due.items():
-            if id not in self._held:  # released meanwhile, so not a loss
+            # A lease that was released meanwhile has not been lost.
+            if id not in self._held:
                 continue
             if id in gone:
                 lease._lose("it expired or was revoked")
@@ -292,5 +298,6 @@ class Renewals(Generic[L]):
         lease = self._unreleased.pop(id, None)
         if lease is not None and isinstance(error, (UnavailableError, NoSpaceError)):
             self.failed()
-            if now() < lease._sent + 2 * lease.ttl:  # leases do not age while there is no leader
+            # The release is retried beyond the TTL, because leases do not age without a leader.
+            if now() < lease._sent + 2 * lease.ttl:
                 self._unreleased[id] = lease

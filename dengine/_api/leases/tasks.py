@@ -113,7 +113,8 @@ class AsyncLease(BaseLease):
         if self._cancelled and self._task.uncancel() > self._cancelling:
             lost = False  # the task was also cancelled from outside
         if self._why != ENDED:
-            self._lose(ENDED)  # first, as this task may be cancelled during the release
+            # The lease is marked first, as this task may be cancelled during the release.
+            self._lose(ENDED)
             await _shielded(self._release(lost))
         if lost and (kind is None or (self._cancelled and kind is asyncio.CancelledError)):
             raise self._lost_error() from error
@@ -148,7 +149,8 @@ class AsyncRenewer:
         renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer],
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        self._renewers = renewers  # of the backend; this one is among them while its task runs
+        # These are the backend's renewers. This one is among them while its task runs.
+        self._renewers = renewers
         self._loop = loop
         self.renewals: Renewals[AsyncLease] = Renewals()
         self._changed = asyncio.Event()
@@ -186,7 +188,8 @@ class AsyncRenewer:
 
     async def _run(self) -> None:
         try:
-            await asyncio.sleep(0)  # an eager task starts before the first lease is added
+            # Yield once, because an eager task starts before the first lease is added.
+            await asyncio.sleep(0)
             while (wait := self.renewals.wait()) is not None:
                 self._changed.clear()
                 self._wakes_at = now() + min(wait, RECHECK_S)

@@ -182,7 +182,8 @@ class Renewer:
         if (inbox := self._inbox) is not None:
             inbox.put(None)
         else:
-            self._start(self._run)  # if that is too late at exit, the lease lasts for its TTL
+            # At exit it may be too late to start a thread. The lease then lasts for its TTL.
+            self._start(self._run)
 
     def _start(self, target: Callable[..., None], *args: object) -> bool:
         thread = threading.Thread(target=target, args=args, name="dengine-leases", daemon=True)
@@ -197,7 +198,8 @@ class Renewer:
             if (inbox := self._inbox) is not None:
                 inbox.put(None)
             for thread in self._threads:
-                with contextlib.suppress(RuntimeError):  # it is this thread, or has yet to start
+                # Joining fails for the current thread, and for one that has yet to start.
+                with contextlib.suppress(RuntimeError):
                     thread.join(RECHECK_S)
 
     def _run(self) -> None:

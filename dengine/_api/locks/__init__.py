@@ -86,7 +86,9 @@ RECHECK_S = 60.0  # a waiter rechecks its position this often, in case it missed
 # The requests of a lock with a short timeout get what is left of it, but at least the minimum.
 SHORT_TIMEOUT_S = 5.0
 MIN_REQUEST_S = 1.0
-MAX_WAIT_S = 1.0  # on Windows, Ctrl-C does not interrupt a thread's wait, and a long one overflows
+# Long waits are split into parts of this length. On Windows, Ctrl-C does not interrupt a thread's
+# wait, and a long timeout overflows.
+MAX_WAIT_S = 1.0
 IN_USE = "this lock object is already in use; call lock(name) in each thread, task and process"
 INTERRUPTIONS = LeaseLostError, UnavailableError  # errors after which `lead` may campaign again
 LEADERSHIP_LOST = "lost leadership, campaigning again: %s"
@@ -316,7 +318,8 @@ class BaseLock(ABC, Generic[E]):
 
     async def _grant(self, ttl: float, seconds: float | None) -> int:
         """Create the lease and our key. Return the lease's id."""
-        with suppress(RequestError):  # the id may be in use, which has no error code of its own
+        # Try twice, because the ID may be in use, and that error has no code of its own.
+        with suppress(RequestError):
             return await self._join(new_lease_id(), ttl, seconds)
         return await self._join(new_lease_id(), ttl, seconds)
 
@@ -334,10 +337,12 @@ class BaseLock(ABC, Generic[E]):
     async def _wait(self, end: float, new_event: Callable[[], E], loop: object = None) -> None:
         """Return once we hold the lock. The event is a thread's or a task's."""
         key = self._name.key(self._lease.id)
-        self._lease._set_timeout(REVOKE_TIMEOUT_S if self._timeout else None)  # in case we give up
+        # If we give up on the lock, revoking the lease must not overrun our timeout by much.
+        self._lease._set_timeout(REVOKE_TIMEOUT_S if self._timeout else None)
         if not self._is_first:
             await self._wait_in_queue(end, new_event(), loop)
-        self._lease.check()  # the process may have been paused
+        # The lease may have been lost while the process was paused.
+        self._lease.check()
         self.token = self._revision
         self._lease._hold_lock(key)
 
@@ -482,12 +487,14 @@ class Lock(BaseLock[threading.Event]):
         if (other := self._claims.setdefault("current", claim)) is not claim:
             if other.block():
                 raise RuntimeError(IN_USE)
-            self._claims["current"] = claim  # Ctrl-C kept the last block from leaving
+            # The claim is stale, because Ctrl-C kept the last block from cleaning up.
+            self._claims["current"] = claim
         try:
             run_blocking(self._acquire())
         except BaseException as error:
             try:
-                if not self._lease._exiting:  # Ctrl-C came just after it was acquired
+                if not self._lease._exiting:
+                    # Ctrl-C came just after the lock was acquired, so it is released again.
                     self._lease.__exit__(type(error), error, None)
             finally:
                 self._claims.clear()
@@ -527,7 +534,7 @@ class Lock(BaseLock[threading.Event]):
 
     async def _wait_with_lease(self, end: float) -> None:
         try:
-            # Inside the try: KeyboardInterrupt can arrive at any point.
+            # The lease is entered inside the try, as KeyboardInterrupt can arrive at any point.
             self._lease._enter(
                 lambda ttl, seconds: run_blocking(self._grant(ttl, seconds)),
                 self._claims["current"].block,
@@ -545,7 +552,8 @@ class Lock(BaseLock[threading.Event]):
                 raise self._name.timeout_error()
 
     async def _next_event(self, key: bytes, since: int, seconds: float) -> None:
-        waits = int(seconds / MAX_WAIT_S) + 1  # between them, see what the renewer has found
+        # The wait is split, to check in between whether the renewer has found the lease lost.
+        waits = int(seconds / MAX_WAIT_S) + 1
         with self._backend._watch_key(key, since, seconds / waits) as watch:
             for _ in range(waits):
                 with ignoring_watch_timeout():
@@ -576,11 +584,13 @@ def fenced(
 
     `build` returns a request with a `result` function, which is wrapped to raise LeaseLostError.
     """
-    if fence is None or not isinstance(compare, list | tuple | None):  # `build` rejects the rest
+    # A `compare` of any other type is passed on for `build` to reject.
+    if fence is None or not isinstance(compare, list | tuple | None):
         return build(compare, then, otherwise)
     name, token = check_fence(fence)
     held = {"prefix": name + WAITERS, "oldest": token}
-    # A full node accepts deletes, but no nested transaction.
+    # The nested transaction is left out if possible, because a full node accepts deletes, but no
+    # nested transaction.
     nested = [{"txn": {"compare": [held], "then": otherwise}}] if otherwise else []
     request = build([held, *(compare or ())], then, nested)
 
@@ -601,7 +611,7 @@ def fenced_count(writes: Writes, operations: Operations, fence: Fence) -> Write[
     write = fenced(writes.txn, (), operations, (), fence)
 
     def result(response: Never) -> int:
-        write.result(response)  # raises LeaseLostError
+        write.result(response)  # raises LeaseLostError if the fence did not hold
         return number_in(response)
 
     return with_result(write, result)
@@ -620,7 +630,8 @@ def number_in(response: Any) -> int:
     """
     if hasattr(response, "body"):
         return int(json.loads(response.body)["number"])
-    number: int = response.number  # unsigned
+    # The core returns the number as unsigned, so its sign is restored.
+    number: int = response.number
     return number - 2**64 if number >= 2**63 else number
 
 
@@ -675,7 +686,8 @@ def is_table_full(error: BaseException) -> bool:
 def call_main(main: Callable[..., T], lock: object) -> T:
     """Call `main`, passing the lock if it has a required parameter or one named lock or lead."""
     options: dict[str, Any] = {}
-    if sys.version_info >= (3, 14):  # it would evaluate lazy annotations
+    if sys.version_info >= (3, 14):
+        # By default, `signature` would evaluate lazy annotations, which can fail.
         options["annotation_format"] = later.annotationlib.Format.FORWARDREF
     try:
         parameters = signature(main, **options).parameters.values()

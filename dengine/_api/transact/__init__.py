@@ -215,7 +215,8 @@ class Retries:
     def on_conflict(self, record: Record, new_lock: Callable[[], T], scope: object) -> T | None:
         """Count a conflict. On the first one, return the lock to hold during the retries."""
         self.conflicts += 1
-        if self.conflicts > 1 or retrying.get():  # a nested call must not wait for its caller
+        # A nested call takes no lock, because it would wait for its own caller.
+        if self.conflicts > 1 or retrying.get():
             return None
         return key_lock((id(self.backend), scope, record.contested()), new_lock)
 
@@ -241,7 +242,8 @@ def backoff(attempt_s: float, conflicts: int) -> float:
 
 _key_locks: weakref.WeakValueDictionary[object, Any] = weakref.WeakValueDictionary()
 retrying = ContextVar("retrying", default=False)
-_random = random.SystemRandom()  # a forked or seeded generator would back off in lockstep
+# With a forked or seeded generator, processes would back off in lockstep.
+_random = random.SystemRandom()
 call_after_fork(_key_locks.clear)
 
 

@@ -242,7 +242,8 @@ async def run_async(
                 pass_interrupt(error)
                 record.error = error
             record.is_closed = True
-            del reader  # ends its pin, so that the commit need not copy what it changes
+            # Dropping the reader ends its pin, so that the commit need not copy what it changes.
+            del reader
             try:
                 if not record.must_repeat() and (
                     (txn := record.txn(one_revision)) is None
@@ -256,7 +257,8 @@ async def run_async(
                     record.reword(error)
                 raise
             finally:
-                record.error = None  # its traceback refers to the record
+                # The error's traceback refers to the record, which would make a reference cycle.
+                record.error = None
             if key_lock := retries.on_conflict(record, asyncio.Lock, asyncio.get_running_loop()):
                 held = AsyncExitStack()
                 await held.enter_async_context(key_lock)
@@ -277,9 +279,11 @@ async def commit_with_lease(record: Record, backend: Any, commit: Commit) -> boo
     if item is None or item.lease is None or not record.is_as_read(put["key"], item):
         return False
     record.keeping = None
-    with suppress(LeaseLostError):  # no put can name the lease of a TTL
+    # This fails if the lease belongs to a TTL, because no put can name such a lease.
+    with suppress(LeaseLostError):
         return await commit(record.compare(), [{"put": put | {"lease": item.lease}}])
-    # In whole ms like the store, which rounds down, so that many calls do not move the deadline.
+    # The rest of the TTL is computed in whole milliseconds, as in the store, which rounds down.
+    # Otherwise many calls would move the deadline.
     left_ms = round(item.remaining * 1000) - (int(monotonic() * 1000) - asked_ms)
     put["ttl"] = (max(left_ms, 1) + 0.5) / 1000
     return await commit(record.compare(), [{"put": put}])

@@ -59,20 +59,25 @@ class Record:
 
     def __init__(self) -> None:
         self.reads: dict[bytes, Read | None] = {}
-        self.read_together = 0  # the keys that came with another one, at the same revision
-        self.in_ranges: dict[bytes, Read] = {}  # these need no comparisons of their own
+        # This counts the keys that were read together with another one, at the same revision.
+        self.read_together = 0
+        # Keys that were read as part of a range need no comparisons of their own.
+        self.in_ranges: dict[bytes, Read] = {}
         # Each range that was read: its bounds, its number of keys, whether values were read, and
         # the revision to compare with.
         self.ranges: dict[tuple[Bounds, int, bool, int], None] = {}
-        self.known: dict[tuple[Bounds, bool], Values] = {}  # those that were read to their end
+        # These are the ranges that were read to their end.
+        self.known: dict[tuple[Bounds, bool], Values] = {}
         self.cleared: tuple[Bounds, ...] = ()
         self.writes: dict[bytes, bytes | None] = {}  # the last put of each key, or None to delete
-        # Each add and touch since then. A put with a TTL or a lease also stands here, as the first.
+        # For each key, these are the adds and touches since its last put or delete. A put with a
+        # TTL or a lease is also listed here, as the first operation.
         self.amendments: dict[bytes, list[Operation]] = {}
         self.keeping: Fields | None = None  # a put that leaves the key's lease as it is
         self.is_outdated = False  # a read lost its revision, even if the function caught the error
         self.is_closed = False  # the function has returned
-        self.result: Any = None  # this or its exception counts only if the reads are still valid
+        # The function's result, or its exception, counts only if the reads are still valid.
+        self.result: Any = None
         self.error: Exception | None = None
 
     # ------------------------------------------------------------------------------------- writes
@@ -95,7 +100,8 @@ class Record:
             raise closed()
         earlier = self.amendments.setdefault(fields["key"], [])
         if earlier and operation == "add" and (last := earlier[-1].get("add")):
-            last["n"] += fields["n"]  # only the first can create the key, and so set its TTL
+            # Adds are merged, since only the first can create the key, and so set its TTL.
+            last["n"] += fields["n"]
         else:
             earlier.append({operation: fields})
 
@@ -244,7 +250,8 @@ class Record:
             or (limit is not None and len(stored) > limit)
             or (skip_locks and WAITERS in b"".join(stored))
         ):
-            keys = [*stored]  # in the order of the first read, which may have been reversed
+            # The keys are in the order of the first read, which may have been a reversed one.
+            keys = [*stored]
             if keys[:1] <= keys[-1:]:
                 return stored
         found = stored.copy()
@@ -325,7 +332,9 @@ class Record:
                     "range counts as two and a fence as one; nothing was changed; split it up"
                 )
             elif error.outcome == "TOO_MUCH_AT_ONCE" or error.cause == "transaction_limits":
-                message = (  # the node reads each range twice, once for each comparison
+                # The limit on keys read is half the node's, because the node reads each range
+                # twice, once for each comparison.
+                message = (
                     "a transaction can read 50000 keys in ranges, and change 10000 keys, including "
                     "those of `delete_range`; nothing was changed; split it up"
                 )

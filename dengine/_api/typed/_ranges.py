@@ -70,7 +70,8 @@ class ConvertedItems(DictSet, Converted[Pair, tuple[str, T]]):
         return dict(self._all_rows()).items()
 
 
-@MappingView.register  # of all that has `len`, polars.Series accepts only these and sequences
+# Among objects with a length, polars.Series accepts only mapping views and sequences.
+@MappingView.register
 class SizedRange(Converted[Row, T]):
     """A range of a Store until iteration begins, when it changes to its class in UNSIZED.
 
@@ -82,14 +83,16 @@ class SizedRange(Converted[Row, T]):
         return len(self._source)  # type: ignore[arg-type]
 
     def __iter__(self) -> Iterator[T]:
-        self.__class__ = UNSIZED.get(type(self), type(self))  # another thread may have changed it
+        # The class stays as it is if another thread has changed it already.
+        self.__class__ = UNSIZED.get(type(self), type(self))
         return iter(self)
 
     def __next__(self) -> T:
         self.__class__ = UNSIZED.get(type(self), type(self))
         return next(self)
 
-    def __reversed__(self) -> Iterator[T]:  # Django's templates expect it of all that has `len`
+    # Django's templates expect every object with a length to be reversible.
+    def __reversed__(self) -> Iterator[T]:
         return reversed(list(self))
 
 
@@ -136,7 +139,8 @@ class AsyncConverted(AsyncRangeIterator[T], Generic[Row, T]):
     def __init__(self, convert: Callable[[Row], T], source: AsyncRangeIterator[Row]) -> None:
         self._convert = convert
         self._source = source
-        self._rest: Iterator[Row] = iter(())  # what a DecodeError has left of an awaited range
+        # These rows of an awaited range remain after a DecodeError.
+        self._rest: Iterator[Row] = iter(())
 
     async def __anext__(self) -> T:
         for row in self._rest:

@@ -39,7 +39,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 R = TypeVar("R")
-CONTAINERS: tuple[type, ...] = Mapping, list, tuple, type({}.items())  # iterating uses no store
+# Iterating over these types cannot call the store.
+CONTAINERS: tuple[type, ...] = Mapping, list, tuple, type({}.items())
 UPDATE_BYTES = 16 << 20  # of the values that `update` collects before it writes them
 
 
@@ -81,7 +82,9 @@ class Typed(TypedBase[T]):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> T | R: ...
-    def get(  # Python calls a function more quickly if it has no keyword-only parameter
+    # The options are keyword-only in the overloads alone, because Python calls a function more
+    # quickly if it has no keyword-only parameter.
+    def get(
         self,
         key: str,
         default: object = None,
@@ -484,7 +487,8 @@ class Typed(TypedBase[T]):
     def popitem(self) -> tuple[str, T]:
         """Delete the first key and return it with its value. Raise KeyError if there is none."""
         while True:
-            with suppress(ConflictError):  # other callers were faster for a whole minute
+            # A ConflictError means that other callers were faster for a whole minute. Try again.
+            with suppress(ConflictError):
                 return self.transact(lambda t: t.popitem())
 
     def setdefault(self, key: str, default: T) -> T:
@@ -508,11 +512,14 @@ class Typed(TypedBase[T]):
 
         def write() -> None:
             nonlocal pairs, size, failure
-            full, pairs, size = pairs, [], 0  # first, so that they are never written twice
+            # The pairs are taken before the write, so that they are never written twice.
+            full, pairs, size = pairs, [], 0
             try:
                 self._write(full, progress)
             except Exception as error:
-                failure = error  # the iterable may catch it, if its call has caused this write
+                # The error is kept, because the iterable may catch it if one of its own calls to
+                # the store has caused this write.
+                failure = error
                 raise
 
         is_lazy = not isinstance(other, CONTAINERS)
@@ -536,7 +543,8 @@ class Typed(TypedBase[T]):
                 error.add_note("The pairs that came before this error may have been written.")
                 raise
             finally:
-                failure = None  # its traceback refers to this frame
+                # The error's traceback refers to this frame, which would make a reference cycle.
+                failure = None
             write()
 
     def _write(self, pairs: list[tuple[str, bytes]], progress: Progress) -> None:

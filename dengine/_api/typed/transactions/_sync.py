@@ -149,7 +149,8 @@ class TypedTransaction(TypedTransactionBase[T]):
         if value is not NO_DEFAULT:
             return value
         self[key] = default
-        return self.get(key, default)  # a copy, like every read
+        # The value is read back, so that the caller gets a copy, as from every read.
+        return self.get(key, default)
 
     # ------------------------------------------------------------------------------------- writes
     def put(
