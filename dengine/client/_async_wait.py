@@ -19,7 +19,7 @@ MAX_TIMER_S = 1e6  # longest single wait
 
 async def readable(fd: int, seconds: float) -> bool:
     """Wait up to `seconds` for `fd` to become readable, and return whether it did."""
-    # A timer that is already due fires before the loop polls.
+    # A timer that is already due fires before the loop polls, so a timeout is double-checked.
     return await ready((fd,), (), seconds) or is_readable(fd)
 
 
@@ -32,9 +32,11 @@ async def ready(readers: Collection[int], writers: Collection[int], seconds: flo
         try:
             for fd in readers:
                 loop.add_reader(fd, set_result, future, True)
-        except NotImplementedError:  # the default loop on Windows
+        except NotImplementedError:
+            # The default event loop on Windows has no `add_reader`, so a thread polls instead.
             watched = readers, writers
-            readers = writers = ()  # the loop has none to remove
+            # Nothing was added to the loop, so the cleanup below must remove nothing.
+            readers = writers = ()
         else:
             for fd in writers:
                 loop.add_writer(fd, set_result, future, True)

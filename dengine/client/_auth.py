@@ -49,7 +49,8 @@ class Credentials(NamedTuple):
         if self.token_file:
             latest = latest_token(self)
             if latest.is_due() and (now := stamp(self.token_file)) != latest.stamp:
-                with suppress(ConfigError):  # it is missing or empty while it is rewritten
+                # The file may be missing or empty while it is being rewritten.
+                with suppress(ConfigError):
                     token = read_token(self.token_file, now) or latest.token
                     latest.changed_at = monotonic() if token != latest.token else latest.changed_at
                     latest.token, latest.stamp = token, now
@@ -91,7 +92,8 @@ class Credentials(NamedTuple):
             context = later.ssl.create_default_context(
                 cafile=cafile or None, capath=self.ca if is_directory else None
             )
-        context.verify_flags |= later.ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate needs no root
+        # An intermediate CA is trusted even without its root.
+        context.verify_flags |= later.ssl.VERIFY_X509_PARTIAL_CHAIN
         if self.certificate:
             with loading(
                 "certificate with a matching key",
@@ -116,7 +118,7 @@ class LatestToken:
 
     def __init__(self, token: str) -> None:
         self.token = token
-        self.stamp = -1  # of the file at that time
+        self.stamp = -1  # the file's stamp when it was read
         self.checked_at = self.changed_at = -CHECK_S
 
     def is_due(self) -> bool:
@@ -159,7 +161,8 @@ def stamp(file: str) -> int:
         found = os.stat(file)
     except OSError:
         return 0
-    return found.st_mtime_ns + found.st_size  # it may be emptied and filled in one clock tick
+    # The size counts too, because the file may be emptied and filled within one clock tick.
+    return found.st_mtime_ns + found.st_size
 
 
 def load_credentials(

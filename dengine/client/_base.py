@@ -97,7 +97,8 @@ class BaseClient:
         if request.fallback is not None:
             return self._with_fallback(request, request.fallback, timeout, results)
         if request.json_body is not None:
-            # If a repeat in JSON were refused for its size, that would hide an earlier success.
+            # A write whose JSON could be refused for its size is sent in JSON at once. If a repeat
+            # in JSON were refused, that would hide a success of the attempt in MessagePack.
             limits = self._deadlines.limits
             if not limits.packed or request.json_bytes > limits.body_bytes:
                 request.use_json()
@@ -163,7 +164,8 @@ class BaseClientWatch(ABC):
     def _sleep(self, seconds: float) -> Awaitable[None] | None: ...
 
     async def _start(self) -> None:
-        while not self._state.has_started():  # so that no later change is missed
+        # Wait for the start revision, so that no change after this call is missed.
+        while not self._state.has_started():
             await self._listen(float("inf"))
 
     async def _listen(self, seconds: float) -> bool:

@@ -11,8 +11,9 @@ import re
 from math import inf
 
 ANY = "Dengine-Cluster: any\r\n"
-# For how long its nodes must have been out of reach: long enough to ask a balancer several times,
-# or if an address is silent, for a busy node to respond.
+# A client moves on to another cluster only after its own nodes have been out of reach for this
+# long. REFUSED_S is long enough to ask a load balancer several times. If an address is silent,
+# SILENT_S is long enough for a busy node to respond.
 REFUSED_S = 0.25
 SILENT_S = 1.5
 
@@ -20,10 +21,11 @@ SILENT_S = 1.5
 class Cluster:
     """The cluster of one client, which its endpoints share."""
 
-    header = ANY  # for a request
-    members: frozenset[str] = frozenset()  # two clusters have none in common
-    changes = 0  # how often it has moved on to another cluster
-    unreached_since = inf  # when the first of the searches began that have failed in a row
+    header = ANY  # the header that requests carry
+    members: frozenset[str] = frozenset()  # its members, of which two clusters have none in common
+    changes = 0  # how often the client has moved on to another cluster
+    # This is when the current run of failed searches for the cluster began.
+    unreached_since = inf
 
     def learn(self, value: str) -> None:
         """Note the header of a successful response, which lists the current members."""

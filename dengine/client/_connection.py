@@ -131,7 +131,8 @@ class Connection(Generic[A]):
 
     sock: socket.socket | TlsSocket
     response: Response | None  # once its headers have arrived
-    started = last_activity = 0.0  # kept by the owner of the request, on its network's clock
+    # The owner of the request sets these times, on its network's clock.
+    started = last_activity = 0.0
 
     def __init__(self, address: A) -> None:
         """Start connecting to an Address, which has the pool. Raises TransportError."""
@@ -206,7 +207,8 @@ class Connection(Generic[A]):
     def finish(self, response: Response) -> None:
         """Complete the response, and pass the connection to its pool or to a stream."""
         if self.streamed and response.status < 300:
-            # A copy, as the connection must not keep an abandoned stream alive.
+            # The connection keeps a copy without the stream, because it must not keep an abandoned
+            # stream alive.
             self.response = Response(response.status, response.headers)
             response.stream = ResponseStream(self)
         else:
@@ -319,14 +321,15 @@ class Connection(Generic[A]):
         self.request = b""
         self.body.clear()
         with suppress(AttributeError):
-            del self.parser  # it forms a reference cycle with this object
+            # The parser forms a reference cycle with this object.
+            del self.parser
 
 
 class ResponseStream:
     """A streamed response body. It owns its connection, and aborts it if garbage collected."""
 
     connection: Connection[Pool] | None = None
-    rest = b""  # of a body that came with its headers
+    rest = b""  # the unread part of a body that came with its headers
 
     def __init__(self, connection: Connection[Pool]) -> None:
         self.address = connection.address

@@ -30,15 +30,22 @@ from dengine.errors import Error, RequestError, UnavailableError
 T = TypeVar("T")
 Send = Callable[[Sequence[Endpoint], Request[T], float, list[T]], Steps[None]]
 
-BRIEF_SHARE = 1 / 8  # of a write's timeout; the default leaves a node its 5 s to respond
+# This share of a write's timeout is the brief wait for a fetch. With the default timeout, it leaves
+# a node its 5 s to respond.
+BRIEF_SHARE = 1 / 8
 MAX_BRIEF_S = 2.0
 ROUND_TRIPS = 4  # for TCP, TLS, the fetch and the write
-MAX_ROUND_TRIP_S = 1.0  # a slower response has waited for something else, such as an election
-HURRIED_S = 2.0  # a shorter timeout may not allow those round trips, if their time is unknown
-WRITE_S = 0.25  # of its timeout is left for a write that has waited
+# A round trip counts as at most this long. A slower response has waited for something else, such as
+# an election.
+MAX_ROUND_TRIP_S = 1.0
+# With a shorter timeout there may be no time for those round trips, if their duration is unknown.
+HURRIED_S = 2.0
+# A write that has waited for a deadline keeps at least this much of its timeout.
+WRITE_S = 0.25
 RETRY_S = 0.1  # at most, between requests to nodes without a leader
 POLL_S = 0.001  # at least, between two looks at another call's fetch
-REFRESH_SHARE = 0.75  # of a deadline's lifetime; then one call fetches the next for all others
+# After this share of a deadline's lifetime, one call fetches the next deadline for all others.
+REFRESH_SHARE = 0.75
 PAUSE_S = 1.0  # between fetches that writes can do without
 
 
@@ -69,7 +76,7 @@ class Fetch(RetryLoop[Offer]):
     It moves on from a silent address within `brief` seconds, to leave the write most of its time.
     """
 
-    has_server = has_node = False  # one has got the request
+    has_server = has_node = False  # whether a server, or a node, has got the request
     asked = 0.0  # when the successful attempt began
 
     def __init__(
@@ -77,7 +84,7 @@ class Fetch(RetryLoop[Offer]):
     ) -> None:
         started = network.now()
         super().__init__(network, endpoints, ends - started, Latency(), FETCH, started)
-        self.path = path  # of the write
+        self.path = path  # the path of the write
         self.failures.outcome = OUTCOMES["PROPOSED_NOTHING"]
         schedule = self.schedule
         self.ends = schedule.deadline
@@ -111,8 +118,12 @@ class Fetch(RetryLoop[Offer]):
         super().on_error(connection, error)
 
     def record_failure(self, target: Target, why: Reason, after: float = 0.0) -> None:
-        self.schedule.deadline = self.ends  # if it was to end early, the link is not to blame
-        if self.has_node:  # a write would be waiting there, and go on as soon as there is a leader
+        # The full time applies again. An early end was meant for a slow link, which this failure
+        # does not indicate.
+        self.schedule.deadline = self.ends
+        if self.has_node:
+            # Retry often, because a write would be waiting at the node, and would go on as soon as
+            # there is a leader.
             self.schedule.backoff_s = min(self.schedule.backoff_s, RETRY_S)
         super().record_failure(target, why, after)
 
@@ -197,7 +208,8 @@ class Deadlines:
             except UploadTooSlow:
                 self.assign(Deadline(), request)
             except UnavailableError as error:
-                if error.cause == DEADLINE_CAUSE:  # later writes must not fail as well
+                if error.cause == DEADLINE_CAUSE:
+                    # The deadline is dropped, so that later writes do not fail as well.
                     self.current = Deadline()
                 raise
             started, now = now, self.network.now()
@@ -215,7 +227,8 @@ class Deadlines:
         request.refresh_deadline = None
         if timeout >= HURRIED_S:
             deadline, _ = yield from self.obtain(endpoints, request.path, timeout)
-            if deadline.header:  # a stale one is safer than none
+            # A stale deadline is safer than none, so it is replaced only by a real one.
+            if deadline.header:
                 self.assign(deadline, request)
 
     def obtain(
@@ -249,7 +262,8 @@ class Deadlines:
             finally:
                 self.fetch_ends = 0.0
             break
-        return deadline, timeout - min(network.now() - started, seconds)  # more: it was blocked
+        # More than `seconds` has passed only if the caller was blocked, which is not charged.
+        return deadline, timeout - min(network.now() - started, seconds)
 
     def renew(
         self, old: Deadline, endpoints: Sequence[Endpoint], path: str, brief: float
@@ -278,7 +292,8 @@ class Deadlines:
                 if fetch.schedule.deadline < fetch.ends:
                     return Deadline()
                 raise
-            except RequestError:  # if it is a node's, the write will get it too
+            except RequestError:
+                # If the error comes from a node, the write will get it too, and report it.
                 break
             except Blocked:
                 if has_reached_node:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from dengine.client._tls import TlsSocket
 
 MAX_IDLE_S = 10.0  # maximum idle time before reuse; nodes close connections after 15 s
-HAND_OVER_S = 0.1  # the same for a connection that may never be established
+HAND_OVER_S = 0.1  # maximum idle time of a connection that may never be established
 CURRENT_S = 1.0  # how long a lookup or a response shows that an address belongs to its host name
 NO_SUCH_NAME = socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME)
 
@@ -130,7 +130,7 @@ class Endpoint:
     failed = 0.0  # time of its last failed lookup; used while it has no address
     is_name = False
     names: Sequence[str] = ()  # all host names of its client
-    exists = False  # according to the last lookup that could tell
+    exists = False  # whether the name exists, by the last lookup that could tell
     resolved = -inf  # when the last successful lookup ended
     error = ""  # of the last lookup
     lookup: Lookup | None = None
@@ -209,7 +209,8 @@ class Endpoint:
         self.lookup = None
 
     def close(self) -> None:
-        self.lookup = None  # after a fork, its thread exists only in the parent
+        # The lookup is dropped, because after a fork its thread exists only in the parent.
+        self.lookup = None
         for address in self.addresses:
             address.close()
 

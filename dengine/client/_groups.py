@@ -36,15 +36,19 @@ from dengine.client._deadline import Deadlines
 from dengine.client._retry import decode, is_result
 from dengine.errors import Error
 
-MIN_CALLS = 8  # in flight, from which a client is busy enough to form groups
-MAX_CALLS = 50  # so that the node can serve one group while the client handles another
+# With this many calls in flight, a client is busy enough to form groups.
+MIN_CALLS = 8
+# A group is kept this small so that the node can serve one while the client handles another.
+MAX_CALLS = 50
 MAX_GROUPS = 100  # of one kind in flight, each on a connection
-MIN_TIMEOUT_S = 1.0  # a call with less has no time to spare for a group that fails
-MAX_WAIT_S = 2.0  # for a group's response, which leaves most of the retry window
-NEW_CONNECTION_WAIT_S = 0.25  # at least, if the group needs a handshake
-LARGE_BYTES = 4096  # of a value that is quicker to transfer without JSON
-GROUP_BYTES = 512 << 10  # of the values that a group of gets should read
-PAUSE_CALLS = 1000  # that go alone after a failed group
+# A call with a shorter timeout has no time to spare for a group that fails.
+MIN_TIMEOUT_S = 1.0
+# Waiting no longer than this for a group's response leaves most of the retry window.
+MAX_WAIT_S = 2.0
+NEW_CONNECTION_WAIT_S = 0.25  # the shortest wait, if the group needs a handshake
+LARGE_BYTES = 4096  # a larger value is quicker to transfer without JSON
+GROUP_BYTES = 512 << 10  # how many bytes of values a group of gets should read
+PAUSE_CALLS = 1000  # calls that are sent alone after a failed group
 SETTINGS_CACHE_S = 10.0
 T = TypeVar("T")
 Call = TypeVar("Call")
@@ -152,7 +156,8 @@ class GetGroups(Groups[bytes, bytes | None]):
         default = self.settings.consistency  # None until a node has reported it
         if default is None or (consistency or default) != "linearizable":
             return ALONE
-        if len(key) > self.settings.key_bytes:  # a get is refused, but a transaction is not
+        # A node refuses a get of such a long key, but would not refuse it in a transaction.
+        if len(key) > self.settings.key_bytes:
             return ALONE
         return await self.join(key, client)
 

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 T = TypeVar("T")
-FIRST_CALLS = 16  # before the first search; a shorter program would gain nothing
+FIRST_CALLS = 16  # calls before the first search; a shorter program would gain nothing
 # Searches begin at least this many calls and seconds apart, and end once both have passed.
 CALLS = 64
 INTERVAL_S = 2.0
@@ -45,7 +45,7 @@ class LeaderSearch:
         self.countdown = FIRST_CALLS  # calls until a search may begin or advance
         self.due = 0.0  # when the next search may begin
         self.search: Generator[bool, None, None] | None = None
-        self.writes = False  # the request during which the search advances
+        self.writes = False  # whether the request that advances the search is a write
         self.chosen_process = ""  # the leader that the client last moved to
         self.chosen_address: Address | None = None
 
@@ -56,7 +56,8 @@ class LeaderSearch:
         """
         self.countdown -= 1
         if self.countdown <= 0 and not request.is_eventual:
-            search, self.search = self.search, None  # so that no other thread advances it
+            # The search is taken out while it advances, so that no other thread advances it.
+            search, self.search = self.search, None
             self.countdown = CALLS
             if search is None and self.now() >= self.due:
                 search = self.steps()
@@ -125,7 +126,7 @@ class LeaderSearch:
 
     def ask(self, address: Address, confirmed: float, probes: list[Connection[Address]]) -> None:
         """Send a probe. `confirmed` is when the address was last known to belong to its name."""
-        if address not in address.endpoint.addresses:  # a lookup has dropped it, and its pool
+        if address not in address.endpoint.addresses:  # a lookup has dropped it and its pool
             return
         now = self.now()
         if not address.endpoint.is_name or now < confirmed + CURRENT_S:
@@ -137,7 +138,7 @@ class LeaderSearch:
         """Return whether this is a leader to move to. A second address of one may be a proxy."""
         return bool(
             node["is_leader"]
-            and b"Server" not in response.headers  # only a proxy sends that
+            and b"Server" not in response.headers  # only a proxy sends this header
             and (self.writes or node["consistency"] != "eventual")
             and (node["leader_process"] != self.chosen_process or address is self.chosen_address)
         )

@@ -98,7 +98,7 @@ class Lookup:
 
 def connect_tcp(sock: socket.socket, address: IpAddress) -> None:
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    with ignoring(OSError):  # not every kernel has it
+    with ignoring(OSError):  # not every kernel has this option
         if hasattr(socket, "TCP_USER_TIMEOUT"):
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS)
         elif option := {"win32": TCP_MAXRT, "darwin": TCP_RXT_CONNDROPTIME}.get(sys.platform):

@@ -22,7 +22,7 @@ IDLE_S = 5.0  # a thread ends after this time without work
 @dataclass(eq=False)
 class Waiter:
     readers: set[int]
-    writers: set[int]  # they are among `readers`
+    writers: set[int]  # every writer is also among `readers`
     notify: Callable[[], object]
 
 
@@ -43,7 +43,8 @@ def polled(
     finally:
         with _lock:
             if poller.remove(waiter):
-                poller.wake()  # a socket that is being polled may stay open after its close
+                # End the current poll, as a polled socket may stay open after it is closed.
+                poller.wake()
 
 
 class Poller:

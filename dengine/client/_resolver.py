@@ -34,7 +34,8 @@ def resolve(host: str, port: int, names: Iterable[str]) -> Resolved:
             raise
         if not any(resolves_through_dns(name) for name in names if name != host):
             raise socket.gaierror(socket.EAI_AGAIN, error.strerror) from None
-    return addresses_of(host, port)  # again, as an outage may just have ended
+    # The name is looked up again, because an outage of DNS may just have ended.
+    return addresses_of(host, port)
 
 
 def addresses_of(host: str, port: int, flags: int = 0) -> Resolved:
@@ -48,7 +49,7 @@ def has_source_after_dns() -> bool:
     for line in lines_of(NSSWITCH_FILE):
         database, _, rest = line.partition(":")
         if database.strip() == "hosts":
-            # Without the actions, such as [NOTFOUND=return].
+            # Actions such as [NOTFOUND=return] are removed from the list of sources.
             sources = " ".join(part.rpartition("]")[2] for part in rest.split("[")).split()
             return not DNS_SOURCES.isdisjoint(sources[:-1])
     return False

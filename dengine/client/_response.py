@@ -55,7 +55,8 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
     explanation = problem.get("detail") or problem.get("title")
     detail = str(explanation or describe(response))
     code = str(problem.get("code", ""))
-    if code == "no_json":  # from a state machine; every node would agree
+    if code == "no_json":
+        # A state machine's result cannot be encoded, and every node would say the same.
         return ErrorResponse(OUTCOMES["REFUSED"], detail, lambda: errors.ResultError(detail), code)
     cause = str(problem.get("cause", ""))
     if code == "partial_write" and isinstance(count := problem.get("count"), int):

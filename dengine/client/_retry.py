@@ -59,12 +59,15 @@ from dengine.client._retry_state import (
 
 FIRST_WAIT_S = 0.1  # see `send`; less than HEDGE_DELAY_S
 BURST_S = 0.1  # requests that begin within this time after a lookup share its result
-LARGE_BYTES = 100_000  # of a large write's body; as in nginx.conf
-PATIENCE_S = 6.0  # for an attempt that is worth waiting for; a node responds within 5 s
-RESULTS_WITHIN = 120  # bytes of a transaction's response, before its results begin
-UPLOAD_S = 15.0  # a deadline leaves this for an upload, after new writes have stopped using it
+LARGE_BYTES = 100_000  # a write with a larger body counts as large, as in nginx.conf
+# An attempt that is worth waiting for gets this long. A node responds within 5 s.
+PATIENCE_S = 6.0
+RESULTS_WITHIN = 120  # a transaction's results begin within this many bytes of its response
+# After new writes have stopped using a deadline, it leaves this long for an upload.
+UPLOAD_S = 15.0
 SEARCH_PAUSE_S = 0.05  # between searches for the client's cluster
-UNREADABLE = "bad_json", "transaction_too_large"  # what a node makes of a body that is not JSON
+# These are a node's problem codes for a body that it cannot read as JSON.
+UNREADABLE = "bad_json", "transaction_too_large"
 OTHER_CLUSTER = OUTCOMES["OTHER_CLUSTER"]
 
 T = TypeVar("T")
@@ -140,7 +143,8 @@ def send(
         if first is not None:
             first.abort()
     steps = loop.steps(error)
-    del error  # its traceback has this frame
+    # The error's traceback refers to this frame, which would make a reference cycle.
+    del error
     results.append((yield from steps))
 
 
@@ -177,8 +181,9 @@ class RetryLoop(Generic[T]):
         self.probes = Probes()
         self.in_flight: dict[int, Connection[Address]] = {}  # the attempts, by descriptor
         self.responded: tuple[Endpoint, int] | None = None  # last endpoint and its status
-        self.fallback: Response | None = None  # it has the outcome, but not the results
-        # Attempts that began until then have a body in MessagePack.
+        # This is a response that has the outcome of a transaction, but not its results.
+        self.fallback: Response | None = None
+        # Attempts that began up to this time have a body in MessagePack.
         self.packed_until = -inf if request.json_body is None else inf
 
     def steps(self, error: TransportError | None = None) -> Steps[T]:
@@ -282,9 +287,10 @@ class RetryLoop(Generic[T]):
         majority = targets // 2 + 1
         if busy < majority:
             return schedule.next_at
-        if busy < targets and not self.in_flight:  # only lookups
+        if busy < targets and not self.in_flight:  # only lookups are pending
             return schedule.next_at + schedule.silence_s
-        if busy >= max(targets, MAX_SILENT):  # none starts until one of them ends
+        if busy >= max(targets, MAX_SILENT):
+            # No further attempt starts until one of those in flight ends.
             return schedule.deadline
         may_be_proxies = targets <= 2
         silent_at = self.silent_at(max if may_be_proxies else min)
@@ -348,7 +354,7 @@ class RetryLoop(Generic[T]):
                 return connection
             if now < endpoint.resolved + BURST_S:
                 return target.connect()
-        # Until then, the address is taken to belong to its name.
+        # Until this time, the address is assumed to belong to its host name.
         current_until = max(target.responded + CURRENT_S, self.lookups.take_confirmation(target))
         if now < current_until or not endpoint.is_name:
             return self.reuse(target, now) or target.connect()
@@ -365,7 +371,8 @@ class RetryLoop(Generic[T]):
             self.lookups.start(endpoint)
         except (OSError, RuntimeError) as error:  # no descriptor or thread is available
             why = reason(error)
-            if fallback is not None and endpoint.exists:  # as if the resolver were down
+            if fallback is not None and endpoint.exists:
+                # Use the last known address, as if the resolver were down.
                 return fallback.reuse(now) or fallback.connect()
             if fallback is None and dengine._system.threads.is_exiting():
                 endpoint.look_up_here()
@@ -405,8 +412,9 @@ class RetryLoop(Generic[T]):
 
     def on_probe_response(self) -> None:
         """Give the probed attempt more time, as its node is alive."""
-        # Behind a proxy, another node may have responded, so leave time for a second attempt.
-        # One beyond a majority could only turn a slow refusal into an unknown outcome.
+        # Behind a proxy, another node may have responded to the probe, so leave time for a second
+        # attempt. That is not done once a majority is being tried, because a further attempt could
+        # then only turn a slow refusal into an unknown outcome.
         patience = PATIENCE_S
         if not self.has_majority():
             patience = min(patience, 2 / 3 * self.schedule.timeout)
@@ -500,7 +508,8 @@ class RetryLoop(Generic[T]):
                 self.record_failure(address, Reason("the token was replaced meanwhile"))
             elif started <= self.packed_until and problem.code in UNREADABLE:
                 self.repeat_in_json(now)
-            elif self.fallback is None:  # otherwise the outcome is known
+            elif self.fallback is None:
+                # With a fallback, the outcome is known already, so the problem does not matter.
                 self.on_problem(address, problem, response, now - started)
             return None
         self.latency.record(now - started)
@@ -555,7 +564,9 @@ class RetryLoop(Generic[T]):
         for connection in self.in_flight.values():
             address = connection.address
             address.mark_failed()
-            if connection.sent or address not in failures.reasons:  # a refusal takes 2 s on Windows
+            # An attempt that is still connecting does not replace an earlier reason, because
+            # Windows takes 2 s to report a refused connection.
+            if connection.sent or address not in failures.reasons:
                 failures.record(address, Reason("no response"))
             if connection.fully_sent:
                 failures.record_lost_response()

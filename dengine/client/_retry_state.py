@@ -19,9 +19,10 @@ from dengine.client._network import Lookup
 from dengine.client._response import error_of
 
 RETRY_WINDOW_S = 10.0
-DEADLINE_WINDOW_S = 30.0  # for which any deadline is valid, with the default retention
-# A node that is silent for this long may be down, so another is tried in parallel. Short enough for
-# every node to report a missing leader, which takes 5 s, within the default timeout.
+DEADLINE_WINDOW_S = 30.0  # any deadline is valid this long, with the default retention
+# A node that is silent for this long may be down, so another is tried in parallel. The delay is
+# short enough for every node to report a missing leader, which takes 5 s, within the default
+# timeout.
 HEDGE_DELAY_S = 0.4
 HEDGE_LATENCY_FACTOR = 4.0  # wait at least this many average latencies, to spare a busy cluster
 LATENCY_SAMPLES = 8  # roughly how many responses the average latency covers
@@ -149,7 +150,7 @@ class RetryWindow:
 
     def __init__(self, request: Request[Any]) -> None:
         self.request = request
-        self.attempts = 0  # that have sent something
+        self.attempts = 0  # attempts that have sent something
         self.end = inf  # a node that receives a later retry might treat it as a new write
 
     def count_attempt(self, now: float) -> None:
@@ -167,7 +168,7 @@ class Reason(NamedTuple):
 
     text: str
     code: str = ""  # of the problem, if a node reported one
-    cause: str = ""  # likewise
+    cause: str = ""  # the problem's cause, if a node reported one
 
 
 class Failures:
@@ -177,7 +178,7 @@ class Failures:
         self.is_write = is_write
         self.reasons: dict[Target, Reason] = {}
         self.unknown = False  # an attempt may have been applied
-        self.note = ""  # follows the reasons
+        self.note = ""  # text that follows the reasons in the error message
         # Makes an error that is final, unless another attempt succeeds.
         self.rejection: Callable[[], errors.Error] | None = None
         self.rejection_s = 0.0  # the longest that a node took to reject the request
@@ -216,7 +217,8 @@ class Failures:
         if self.reasons and attempts == 0:
             advice = "check that the nodes are running and that these are their HTTP ports"
         reasons = "; ".join(f"{target.url}: {why.text}" for target, why in self.reasons.items())
-        if not reasons and self.unknown:  # its first attempt was in a group
+        if not reasons and self.unknown:
+            # The only attempt was made in a group, which has recorded no reason.
             reasons = "a request got no response, and it is too late to repeat it"
         reasons = reasons or f"timeout = {timeout} expired before the first attempt"
         effect = f"{outcome.data.value}: " if outcome.data.value else ""
@@ -277,7 +279,8 @@ class Probes:
 
     def __init__(self) -> None:
         self.in_flight: dict[int, Connection[Address]] = {}  # by descriptor
-        self.last_attempt: Connection[Address] | None = None  # whose node got a probe
+        # This is the last attempt whose node was probed.
+        self.last_attempt: Connection[Address] | None = None
 
     def start(self, attempt: Connection[Address], now: float) -> bool:
         """Probe the node of an attempt. Return False if that has been done, or is impossible."""
@@ -300,7 +303,8 @@ class Probes:
             has_response = True
         except TransportError:
             has_response = False
-        self.in_flight.pop(probe.fd).abort()  # opened without a lookup, it must not join the pool
+        # The probe's connection was opened without a lookup, so it must not join the pool.
+        self.in_flight.pop(probe.fd).abort()
         return has_response
 
 

@@ -39,7 +39,8 @@ class Slots:
         try:
             has_slot = await waiter
         except asyncio.CancelledError:
-            if not waiter.cancelled() and waiter.result():  # the slot came just before
+            if not waiter.cancelled() and waiter.result():
+                # The slot was handed over just before the cancellation, so it is passed on.
                 self.release()
             raise
         finally:

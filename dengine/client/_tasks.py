@@ -61,7 +61,7 @@ from dengine.client._slots import Slots
 from dengine.errors import Error, OverloadedError, RequestError
 
 MAX_CALLS = 2000  # unless `max_calls` is given
-MAX_REQUESTS = 100  # of those, the ones that are not in a group
+MAX_REQUESTS = 100  # the limit on those calls that are not in a group
 LIMITS_CACHE_S = 60.0  # how long the nodes' size limits are cached
 T = TypeVar("T")
 
@@ -75,7 +75,8 @@ class LoopState:
         self.loop = loop
         self.calls = Slots(max_calls or MAX_CALLS)
         self.requests = Slots(max_calls or MAX_REQUESTS)  # of the calls that are not in a group
-        self.leases = Slots(max_calls or MAX_REQUESTS)  # and locks; they must not wait behind calls
+        # Requests for leases and locks have their own slots, as they must not wait behind calls.
+        self.leases = Slots(max_calls or MAX_REQUESTS)
         self.responses = Responses(loop)
         self.gets = GetGroups(loop)
         self.puts = PutGroups(loop, deadlines)
@@ -111,7 +112,7 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
         self._last_loop_state: LoopState | None = None
         self._known_limits = DEFAULTS
         self._limits_expire = 0.0
-        # Last, because this registers the client with the fork handler.
+        # The base class is initialized last, because it registers the client with the fork handler.
         super().__init__(endpoints, timeout, silence, token, ca, certificate)
 
     def __getstate__(self) -> dict[str, Any]:
@@ -187,7 +188,9 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
             if state.calls.taken >= MIN_CALLS and not state.gets.pause and self._may_group(seconds):
                 started = monotonic()
                 value = await state.gets.read(name, consistency, self)
-                seconds -= min(monotonic() - started, seconds / 2)  # more: the loop was blocked
+                # More than half of the timeout has passed only if the event loop was blocked, which
+                # is not charged to the call.
+                seconds -= min(monotonic() - started, seconds / 2)
             if value is ALONE:
                 value = await self._send(kv.get(name, None, consistency), seconds, state)
         finally:
@@ -297,7 +300,8 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
 
     async def _obtain_deadline(self, seconds: float) -> None:
         steps = self._deadlines.obtain(self._leader.endpoints, "/kv/", seconds)
-        with closing(steps), suppress(Error):  # each put then waits for as long as it can
+        # After a failure, each put waits for a deadline itself, for as long as it can.
+        with closing(steps), suppress(Error):
             for step in steps:
                 assert not isinstance(step, Connection)
                 await ready(*step)

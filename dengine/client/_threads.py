@@ -138,7 +138,8 @@ class Client(HttpBackend, Database):
             raise
         return results[0]
 
-    _drive = _request_for_lease = _request  # threads never queue
+    # Threads never wait for a slot, so these three are the same.
+    _drive = _request_for_lease = _request
 
     if TYPE_CHECKING:  # every write that `_writes` builds is a Request
 
@@ -163,7 +164,8 @@ class Stream(Iterator[T]):
         while True:
             try:
                 return self.rows.take()
-            except IndexError:  # also if another thread has taken the last one
+            except IndexError:
+                # No row is buffered, perhaps because another thread has taken the last one.
                 pass
             if self.has_ended():
                 raise StopIteration

@@ -72,7 +72,8 @@ class TlsSocket:
         """Return all available plaintext, since poll would not report any that stays buffered."""
         parts: list[bytes] = []
         if not (self.incoming.pending or self.pending or self.has_ended):
-            self.fill()  # first, since SSLWantReadError costs more than the read
+            # Fill the buffer first, because an SSLWantReadError costs more than the read.
+            self.fill()
         while True:
             try:
                 parts.append(self.tls.read(RECORD_BYTES))

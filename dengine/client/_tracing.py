@@ -38,7 +38,8 @@ def is_active() -> bool:
 def _probe() -> Callable[[], bool]:
     context, trace = later.opentelemetry.context, later.opentelemetry.trace
     trace.get_tracer_provider()  # loads the one that the environment names, if any
-    # Calling that each time would add a tenth to a request. Without the private name, always trace.
+    # Calling `get_tracer_provider` each time would add a tenth to a request's cost, so its private
+    # variable is read instead. If that variable does not exist, every request is traced.
     return lambda: (
         getattr(trace, "_TRACER_PROVIDER", True) is not None or bool(context.get_current())
     )

@@ -27,7 +27,8 @@ if TYPE_CHECKING:
     from dengine._api.transact import Read
     from dengine._machines.base import Machine
 
-OPEN_WATCH_S = 2.0  # for `pop`, which can do without the watch
+# `pop` waits only this long for its watch to open, because it can do without one.
+OPEN_WATCH_S = 2.0
 T = TypeVar("T")
 
 
@@ -78,7 +79,8 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
         def delete(count: int | None) -> Awaitable[int]:
             return self._request(txn.clear(prefix, start, end, count), timeout)
 
-        if timeout is not None:  # it covers the whole call, so the node makes the commits
+        # A timeout covers the whole call, so one request leaves the commits to the node.
+        if timeout is not None:
             return await delete(limit)
         return await self._run(dengine._api.deletions.delete_in_chunks(delete, limit))
 
@@ -193,8 +195,8 @@ class AsyncHttpBackend(BaseClient, AsyncDatabase):
         return self._drive(leases.renew(ids), min(timeout, self._timeout))
 
     async def _revoke(self, id: int, timeout: float | None) -> bool:
-        # The lock's request may still be on its way. If this one uses its key first, that one will
-        # be refused. Otherwise this one is.
+        # The request that joins the lock may still be on its way, so a revocation is first sent
+        # with the same Idempotency-Key. The node refuses whichever of the two arrives second.
         if header := self._unconfirmed.get(id):
             with suppress(errors.RequestError):
                 await self._request_for_lease(leases.revoke(id, header), timeout)

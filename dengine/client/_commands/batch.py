@@ -21,8 +21,9 @@ MAX_KEY_BYTES = 4096
 MIB = 1 << 20
 MAX_DATA_BYTES = 16 * MIB + MAX_KEY_BYTES  # total size of keys and values
 RESERVED_BYTES = 72_864  # bytes of the request body reserved for everything but the changes
-CHANGE_BYTES = 50  # at most, of the JSON around a change
-ROOM = 3 * MIB // 2 - RESERVED_BYTES  # for the changes, in the body that a node accepts by default
+CHANGE_BYTES = 50  # the most JSON that surrounds one change
+# This much is left for the changes, in the largest body that a node accepts by default.
+ROOM = 3 * MIB // 2 - RESERVED_BYTES
 
 
 class Limits(NamedTuple):
@@ -68,8 +69,10 @@ class Changes(BaseBatch):
         self._revision = 0
         self._changes: list[Change] = []
         self._data = 0  # the size of their keys and values
-        self._measured_count = 0  # of the first changes, which are measured only near a limit
-        self._measured_size = 0  # of their shortest JSON
+        # Changes are measured only near a limit. These two hold how many of the first changes have
+        # been measured, and the size of their shortest JSON.
+        self._measured_count = 0
+        self._measured_size = 0
         self._limits: Limits | None = None  # fetched only once the defaults are exceeded
         self._open: bool | None = None  # None before the `with` block
         self._if_revisions = if_revisions
@@ -99,7 +102,8 @@ class Changes(BaseBatch):
         """Fill an empty batch only as far as base64 would fit, so that nothing is measured."""
         changes = changes[: self._max_changes]
         count = 0
-        around = CHANGE_BYTES * 3 // 4 + 1  # these two count bytes before base64
+        # `around` and `room` count bytes before base64 encoding.
+        around = CHANGE_BYTES * 3 // 4 + 1
         room = left = ROOM * 3 // 4
         for key, value in changes:
             size = len(key) + len(value) if value else len(key)
@@ -174,7 +178,8 @@ class Changes(BaseBatch):
         if failed or not self._changes:
             return
         request = txn.batch(self._changes, self._if_revisions, self._fence)
-        if_revisions = dict(self._if_revisions or {})  # the caller may change its own
+        # The mapping is copied, because the caller may change it during the request.
+        if_revisions = dict(self._if_revisions or {})
         outcome = await resolve(self._request(request))
         txn.check(outcome, if_revisions)
         self._revision = outcome.revision
@@ -208,7 +213,8 @@ class AsyncClientBatch(Changes, AsyncBatch):
 
     async def __aenter__(self) -> Self:
         self._begin()
-        self._limits = await self._get_limits()  # adding a change cannot wait for a request
+        # The limits are fetched now, because adding a change cannot await a request.
+        self._limits = await self._get_limits()
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:

@@ -31,7 +31,8 @@ from dengine.client._response import NOT_FROM_NODE, revision_in
 T = TypeVar("T")
 ESCAPES = [quote(bytes([byte]), safe="") for byte in range(256)]  # faster than quote on each key
 PLAIN = bytes(byte for byte in range(256) if len(ESCAPES[byte]) == 1) + b"/"
-SAFE_KEY_BYTES = 2048  # fit in a request line of 8 KiB, even if each is escaped
+# A key of this length fits in a request line of 8 KiB, even if every byte is escaped.
+SAFE_KEY_BYTES = 2048
 WITH_BODY = "PUT", "POST"
 PACKED = f"Content-Type: {MSGPACK}\r\n"
 WRITTEN = b'{"revision":'  # how a node's response to a put begins
@@ -47,20 +48,21 @@ class Condition(NamedTuple):
 class Request(Generic[T]):
     """An HTTP request and the decoder of its response. Retries differ only in the Host header."""
 
-    # The header of all attempts, once it is chosen; see _deadline.py. If it is empty, the write is
-    # not repeated once it may have arrived.
+    # This is the deadline header of all attempts, once it is chosen; see _deadline.py. If it is
+    # empty, the write is not repeated once it may have arrived.
     deadline: str | None = None
-    # Until a byte has been sent, `refresh_deadline` replaces it after this time.
+    # After this time, `refresh_deadline` replaces the deadline, unless a byte has been sent.
     deadline_expires = inf
     refresh_deadline: Callable[..., Generator[Any, None, None]] | None = None
-    may_renew = True  # it may get another deadline
-    unknown_since: float | None = None  # when it was sent in a group, if that may have applied it
+    may_renew = True  # the write may get another deadline
+    # If the write was sent in a group that may have applied it, this is when it was sent.
+    unknown_since: float | None = None
     # Makes the request to send instead if a node rejects this one, as one of release 0.10 does.
     fallback: Callable[[], Request[T]] | None = None
     # Makes the JSON of a body that is in MessagePack. It is the same write, so one Idempotency-Key
     # and one deadline serve for both.
     json_body: Callable[[], bytes] | None = None
-    json_bytes = 0  # how long that JSON may be
+    json_bytes = 0  # an upper bound on the length of that JSON
 
     def __init__(
         self,
@@ -70,11 +72,11 @@ class Request(Generic[T]):
         body: bytes,
         result: Callable[[Response], T],  # decodes a successful response
         condition: Condition | None = None,
-        fence: tuple[bytes, int] | None = None,  # lock name and token, unless it has a lease
+        fence: tuple[bytes, int] | None = None,  # lock name and token, unless a lease is named
         streamed: bool = False,  # `result` is called after the headers, and streams the body
-        needs_results: bool = False,  # a transaction; a deduplicated attempt has none
-        reads_only: bool = False,  # although it is a POST
-        is_eventual: bool = False,  # its query asks for that; see LeaderSearch.before
+        needs_results: bool = False,  # a deduplicated attempt has no results
+        reads_only: bool = False,  # it changes nothing, although it is a POST
+        is_eventual: bool = False,  # an eventual read; see LeaderSearch.before
         own_connection: bool = False,  # it leaves the open connections to other requests
     ) -> None:
         self.method, self.path, self.headers, self.body = method, path, headers, body
@@ -190,7 +192,8 @@ def put(
     if if_revision is None and ttl is None and lease is None and fence is None:
         body = value if type(value) is bytes else as_bytes(value)
         return Request("PUT", _path(key), idempotency_header(), body, _revision)
-    lock = None if fence is None else check_fence(fence)  # first, as a lost lock matters most
+    # The fence is checked first, because a lost lock is the most important error to report.
+    lock = None if fence is None else check_fence(fence)
     params: dict[str, object] = {}
     if ttl is not None:
         params["ttl"] = seconds(ttl)
@@ -225,7 +228,8 @@ def _write(
         else:
             headers += "If-None-Match: *\r\n"
     path = _path(key) + (f"?{query_of(params)}" if params else "")
-    to_blame = None if "lease" in params else lock  # for a LeaseLostError
+    # A LeaseLostError is blamed on the lock, unless the write also names a lease.
+    to_blame = None if "lease" in params else lock
     return Request(method, path, headers, body, result, condition, to_blame)
 
 
@@ -252,7 +256,8 @@ def query_of(params: Mapping[str, object]) -> str:
 def escaped(data: bytes) -> str:
     if data.translate(None, PLAIN):
         return data.decode("latin-1").translate(ESCAPES)
-    return data.decode().replace("/", "%2F")  # three times as fast
+    # For a key that needs no other escapes, this is three times as fast.
+    return data.decode().replace("/", "%2F")
 
 
 def _path(key: Bytes) -> str:

@@ -80,7 +80,8 @@ def lock_position(key: bytes, token: int) -> Request[QueuePosition]:
             ahead = None
         elif data["ahead"] is None:
             ahead = b""
-        else:  # the node sends only the end of that key, in place of our lease's id
+        else:
+            # The node sends only the end of the key ahead, which replaces our lease's ID in ours.
             ahead = key[: -len("0123456789abcdef")] + unquote_to_bytes(data["ahead"])
         return QueuePosition(
             ahead, int(response.headers[b"Dengine-Revision"]), bool(data["orphan"])

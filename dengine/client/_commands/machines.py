@@ -53,8 +53,10 @@ def call(
             and method.is_untyped
             and encode_msgpack(json.loads(body)) != encode_msgpack(arguments)
         ):
-            raise ValueError  # JSON turns the keys of dicts into text
-    except (TypeError, ValueError, RecursionError):  # a Decimal, a dataclass, bytes, a date
+            # JSON has changed the arguments, as by turning the keys of dicts into text.
+            raise ValueError
+    except (TypeError, ValueError, RecursionError):
+        # MessagePack carries what JSON cannot, such as a Decimal, a dataclass, bytes or a date.
         body = encode_msgpack(arguments)
         headers += f"Content-Type: {MSGPACK}\r\n"
     query = f"?consistency={consistency}" if consistency else ""

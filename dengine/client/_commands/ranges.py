@@ -48,7 +48,8 @@ class Bounds(NamedTuple):
     def path(self, more: str = "") -> str:
         """Return the request path. `more` adds query parameters, such as &count=1."""
         prefix, start, end, limit, reverse, skip_locks, consistency = self
-        if (start or end) and is_empty_range(prefix, start, end):  # a node would reject them
+        # A node would reject bounds that select nothing, so a valid empty range replaces them.
+        if (start or end) and is_empty_range(prefix, start, end):
             prefix = b""
             start = end = b"-"
         query = "".join(
@@ -184,7 +185,8 @@ class Rows(Generic[T]):
                     "read it faster, or in pages with scan()" if self._refusal else "read it again"
                 )
                 raise self.fail(self._aborted, advice)
-            self._aborted = "an exception ended the last read"  # which may have taken rows with it
+            # This stays set if an exception interrupts the read, which may have lost rows.
+            self._aborted = "an exception ended the last read"
             try:
                 if (part := self._stream.read_chunk()) is not None:
                     self._parse(part)
@@ -236,6 +238,7 @@ class Rows(Generic[T]):
         """End the iteration. The connection is aborted unless the response was read in full."""
         self._items.clear()
         if not self._complete:
-            self.has_items = True  # it is not known to be empty
+            # A range that was closed early is not known to be empty.
+            self.has_items = True
         self._complete = True
         self._stream.close()

@@ -42,11 +42,13 @@ if TYPE_CHECKING:
     from dengine._api.transact import Read
 
 T = TypeVar("T")
-READS = {"get", "entry", "items", "keys", "count", "txn"}  # the last if its branches are
+# These operations only read. A nested `txn` does so if its branches do.
+READS = {"get", "entry", "items", "keys", "count", "txn"}
 SUCCEEDED = re.compile(
     rb'\{"succeeded":true,"revision":(?P<revision>[0-9]+),"number":(?P<number>-?[0-9]+),'
 )
-NAMES_BYTES = 43  # that JSON needs for a pair, beyond the base64 of its MessagePack
+# In JSON, a pair needs this many bytes more than the base64 of its MessagePack.
+NAMES_BYTES = 43
 LONG_VALUE_BYTES = 4096  # longer values may be more compact in base64; keys are never longer
 
 
@@ -65,7 +67,7 @@ def request(compare: Operations, then: Operations, otherwise: Operations) -> Req
                 "nothing was changed"
             )
     with encoding():
-        # Copies, as the caller may reuse its lists before the response.
+        # The operations are copied, because the caller may reuse its lists before the response.
         sent = {name: to_json(part) for name, part in parts.items() if part}
         body = json.dumps(sent).encode()
         names = operation_names(sent)
@@ -102,7 +104,8 @@ def packed(
     made.json_body = json_body
     try:
         made.body = messages().pack({"compare": compare, "then": then, "otherwise": otherwise})
-    except (AttributeError, TypeError, ValueError, OverflowError):  # JSON gets the usual error
+    except (AttributeError, TypeError, ValueError, OverflowError):
+        # The arguments are invalid, and encoding them as JSON leads to the usual error.
         made.use_json()
     count = len(compare) + len(then) + len(otherwise)
     made.json_bytes = len(made.body) * 4 // 3 + count * NAMES_BYTES
@@ -248,7 +251,8 @@ def field(name: str, value: bytes) -> dict[str, str]:
 def outcome(data: Any, revision: int, then: Operations, otherwise: Operations) -> Outcome:
     results = data["results"]
     ran = then if data["succeeded"] else otherwise
-    if {name for operation in ran for name in operation} <= {"put"}:  # known even after a retry
+    # The results of puts are known even if a deduplicated retry has returned none.
+    if {name for operation in ran for name in operation} <= {"put"}:
         results = [revision] * len(ran)
     elif results is not None:
         results = [

@@ -23,7 +23,9 @@ from dengine.client._connection import (
 
 FIRST_BACKOFF_S = 0.05  # first backoff after a stream without progress; doubles each time
 MAX_BACKOFF_S = 1.0
-COMPACTED_ATTEMPTS = 10  # before giving up, since a busy proxy may pick the same node again
+# The watch gives up only after this many "compacted" responses, because a busy proxy may pick the
+# same node again.
+COMPACTED_ATTEMPTS = 10
 
 # Sends the request of a watch, each time that it connects.
 Connect = Callable[[Request[ResponseStream]], ResponseStream]
@@ -57,7 +59,8 @@ class WatchState:
         self._events: deque[tuple[int, Event | None]] = deque()  # None: progress without changes
         self._partial: list[bytes] = []  # the start of an incomplete line
         self._fields: dict[bytes, bytes] = {}  # the fields of an incomplete event
-        self._oldest: dict[object, int] = {}  # oldest revision of each node that has compacted ours
+        # For each node that has compacted our revision, this is the oldest one that it has.
+        self._oldest: dict[object, int] = {}
         self._compactions = 0  # "compacted" responses since the last progress
 
     def is_inherited(self) -> bool:
@@ -85,7 +88,8 @@ class WatchState:
     def begin(self, stream: ResponseStream) -> None:
         """Start reading from a new stream. Raises CompactedError."""
         changes = stream.address.endpoint.cluster.changes
-        if self._changes not in (None, changes):  # its revisions mean nothing there
+        if self._changes not in (None, changes):
+            # The client has moved to another cluster, where the watch's revisions mean nothing.
             stream.close()
             raise errors.CompactedError(
                 "the store was restored or replaced since this watch began; read the keys again "
@@ -161,7 +165,8 @@ class WatchState:
         except MALFORMED as error:  # the next node resumes after the last complete event
             pass_interrupt(error)
             self.disconnect()
-        if self.stream is not None and self.stream.has_ended():  # poll would not report that
+        # The stream has ended within this chunk, which poll would not report.
+        if self.stream is not None and self.stream.has_ended():
             self.disconnect()
 
     def silent_s(self) -> float:
@@ -224,7 +229,8 @@ class WatchState:
                 "revision of that read",
                 revision,
             )
-        self.next_at = 0.0  # the other nodes' histories move on meanwhile
+        # Reconnect at once, because the other nodes' histories move on meanwhile.
+        self.next_at = 0.0
 
 
 def _event(revision: int, changes: list[dict[str, str]]) -> Event:
