@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from dengine._values.unknown_fields import Merger
 
 CodecName = Literal["json", "msgpack", "pickle", "npy"]
-# The byte "7" is 7 in JSON and 55 in msgpack. After one of these, only its own codec can read it.
-# A view leaves JSON's digits bare, since they may be the counters of `add`.
+# The byte "7" is 7 in JSON and 55 in msgpack. With one of these prefixes, a digit can be read only
+# by its own codec. A view leaves JSON's digits bare, since they may be the counters of `add`.
 DIGIT_PREFIXES = {"json": b" ", "msgpack": b"\xcc"}
 
 
@@ -28,8 +28,8 @@ class Codec(NamedTuple):
 
     dumps: Encode
     loads: Decode
-    round_trip: RoundTrip | None = None  # if `dumps` decodes its result anyway
-    merger: Merger | None = None  # if a stored value may have fields that its class lacks
+    round_trip: RoundTrip | None = None  # set if `dumps` decodes its result anyway
+    merger: Merger | None = None  # set if a stored value may have fields that its class lacks
 
     def encode(self, key: str, value: object, stored: bytes | None = None) -> bytes:
         """Return the bytes to store, with the unknown fields of `stored`. Raise ArgumentError."""

@@ -66,7 +66,8 @@ def validator_of(kind: object) -> TypeAdapter[object]:
         for model in models:
             model.model_rebuild(raise_errors=False)
     for each in types_in(kind):
-        if isinstance(each, type):  # the path of an error names the member of a union too
+        # The class's name is noted too, because an error's path names the member of a union.
+        if isinstance(each, type):
             fields = records.field_names(each) or getattr(each, "__annotations__", ())
             declared_names.update(fields, [each.__name__])
     return adapter
@@ -165,7 +166,8 @@ def repair_of_row(kind: type) -> Repair | None:
                 try:
                     data = msgspec.json.encode([given], enc_hook=encode_model)
                     [found] = validator.validate_json(data, by_name=True)
-                except (TypeError, ValueError) as error:  # a row may hold any value
+                except (TypeError, ValueError) as error:
+                    # A row may hold any value, so one that does not validate is left as it is.
                     pass_interrupt(error)
                     continue
                 if type(found) is not type(given) or type(given) in (list, dict):

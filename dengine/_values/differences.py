@@ -26,8 +26,9 @@ from dengine._values.records import (
 )
 
 MISSING = object()  # what a part is read as if it is gone
-GENERATED = ("__eq__", "__create_fn__.<locals>.__eq__")  # by attrs, and by dataclasses
-WORDS = re.compile("[A-Za-z_]{1,30}")  # unlike an ID, a token or an address
+# These are the qualified names of the `__eq__` that attrs and dataclasses generate.
+GENERATED = ("__eq__", "__create_fn__.<locals>.__eq__")
+WORDS = re.compile("[A-Za-z_]{1,30}")  # plain words, unlike an ID, a token or an address
 Members = Mapping[Any, object]  # of a container or record, by index, key or name
 Place = tuple[tuple[object, bool], ...]  # the `key` and `is_key` of each part that leads there
 
@@ -72,7 +73,8 @@ def step_to(part: Part) -> str:
 
 def are_equal(written: object, read: object) -> bool:
     try:
-        result = read == written  # for an array it is another array, and ignores the dtype
+        # For an array, the result is another array, which ignores the dtype and so proves nothing.
+        result = read == written
         return result is True or (not hasattr(result, "__len__") and bool(result))
     except Exception as error:
         pass_interrupt(error)
@@ -81,12 +83,14 @@ def are_equal(written: object, read: object) -> bool:
 
 def are_alike(written: Any, read: Any) -> bool:
     """Compare two values that have no members. Where `==` cannot tell, their pickles do."""
-    if isinstance(written, datetime) and isinstance(read, datetime):  # `==` denies it in a fold
+    # During a repeated hour, `==` finds datetimes in different time zones unequal.
+    if isinstance(written, datetime) and isinstance(read, datetime):
         return written.utcoffset() == read.utcoffset() and not written - read
     if are_equal(written, read):
         return True
     if type(written) is type(read) and not (are_equal(written, written) and has_eq(written)):
-        with ignoring(Exception):  # NaN, an array or a plain object
+        # `==` cannot compare NaN, an array or an object without `__eq__`.
+        with ignoring(Exception):
             return (
                 pickle.dumps(written) == pickle.dumps(read) or repr(read) == repr(written) == "nan"
             )
@@ -115,11 +119,13 @@ def differences(part: Part, is_reliable: bool = False) -> Iterator[Part]:
     is_mapping = isinstance(written, Mapping) and isinstance(read, Mapping)
     if type(written) is not type(read) or is_resized(part):
         yield part
-    if is_mapping:  # a key that the encoding changes keeps its place among the others that it does
+    if is_mapping:
+        # The encoding may change some keys. Those keep their order, so they are paired by it.
         old, new = [k for k in given if k not in kept], [k for k in kept if k not in given]
         renamed = dict(zip_longest(old, new[: len(old)], fillvalue=MISSING))
     reliable = reliable_fields(kind)
-    is_same_record = is_record(read) and isinstance(read, type(written))  # it has every field
+    # A record of the same class has every field, so a missing one has been lost.
+    is_same_record = is_record(read) and isinstance(read, type(written))
     for name, value in given.items():
         key = renamed.get(name, name) if is_mapping else name
         if key is not name and key is not MISSING:
@@ -189,7 +195,8 @@ def compares_all_fields(kind: type) -> bool:
     if issubclass(kind, msgspec.Struct):
         return kind.__eq__ is msgspec.Struct.__eq__
     if getattr(kind.__eq__, "__module__", None) in ("pydantic.main", "pydantic.root_model"):
-        return not is_table(kind)  # which ignores related rows
+        # A table's `==` ignores its related rows.
+        return not is_table(kind)
     code = getattr(vars(kind).get("__eq__"), "__code__", None)
     if code is None or code.co_qualname not in GENERATED:
         return False

@@ -56,7 +56,8 @@ def checker(kind: object, *, is_declared_only: bool = False) -> Check:
     With `is_declared_only`, what has no declared type may become plain data. A secret or a private
     attribute may not, since it is never written.
     """
-    trusts_eq = cache(lambda: is_reliable(kind))  # decoding first resolves forward references
+    # This is evaluated lazily, because forward references are resolved by the first decoding.
+    trusts_eq = cache(lambda: is_reliable(kind))
 
     def check(written: object, read: object) -> None:
         if (trusts_eq() and are_equal(written, read)) or differ_only_in_tuples(written, read):
@@ -126,7 +127,8 @@ def is_validated_default(part: Part) -> bool:
     model = part.parent.written
     if not records.is_model(kind := type(model)) or part.key in model.model_fields_set:
         return False
-    with ignoring(Exception):  # it is a private attribute, or a validator takes only plain data
+    # This raises for a private attribute, and for a validator that takes only plain data.
+    with ignoring(Exception):
         fields = {name: getattr(model, name) for name in kind.model_fields}
         default = kind.model_fields[part.key].get_default(
             call_default_factory=True, validated_data=fields
@@ -157,13 +159,15 @@ def loss_in(part: Part) -> str:
 def stands_for_declared(part: Part) -> bool:
     written, read = part.written, part.read
     declared = [get_origin(each) or each for each in hints_of(part)]
-    if isinstance(written, Mapping) and isinstance(read, Mapping):  # a lost key is a part too
+    if isinstance(written, Mapping) and isinstance(read, Mapping):
+        # A lost key is allowed here, because it is reported as a part of its own.
         return len(read) <= len(written) or any(hasattr(each, "__total__") for each in declared)
     if isinstance(written, SEQUENCES) and records.members(read) is not None:
         is_declared = type(read) is not list or list in declared
         return (is_declared or type(written) is tuple) and not is_resized(part)
     if isinstance(written, bytes) or (type(written) is float and not isfinite(written)):
-        return False  # JSON has neither
+        # JSON has neither bytes nor infinities and NaN.
+        return False
     is_text_key = part.is_key and type(read) is str
     is_plain = type(written) in SCALARS and not (isinstance(read, bytes) or is_text_key)
     if is_validated_first(part):

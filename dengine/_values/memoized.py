@@ -17,7 +17,7 @@ from dengine._values.records import is_model, related_rows, rows_in, state_of, t
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
-UNSET = b"\xc1"  # begins neither JSON nor msgpack
+UNSET = b"\xc1"  # a byte that begins neither JSON nor msgpack
 
 
 def encode_model(declared: tuple[type, ...], is_untyped: bool, value: object) -> object:
@@ -70,7 +70,8 @@ def keeping_unset_defaults(round_trip: RoundTrip, decode: Decode) -> tuple[Round
     def round_trip_with_names(value: object) -> tuple[bytes, object]:
         data, read = round_trip(value)
         written, models = models_in(value), models_in(read)
-        if [*map(type, written)] != [*map(type, models)]:  # some were plain data
+        # Some models were written as plain data, so the two lists cannot be paired.
+        if [*map(type, written)] != [*map(type, models)]:
             return data, read
         names = [
             [*model.model_fields_set - original.model_fields_set]
@@ -145,7 +146,8 @@ def foreign_parts(value: object, read: object) -> list[Part]:
 def converted(kind: object, fields: set[str], value: object) -> object:
     """Return the value with its foreign objects as models, or None if it has none that fit."""
     with ignoring(Exception):
-        # An async session would roll back if it had to load a field, and an iterator be used up.
+        # Validation must not make an async session load a field, which would roll it back, nor use
+        # up an iterator.
         states = [state for state in map(state_of, rows_in(value)) if state.async_session]
         if not any(state.unloaded & fields for state in states) and not has_iterator(value):
             found = validator_of(kind).validate_python(value, from_attributes=True, by_name=True)

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from pydantic.fields import FieldInfo
 
 Path = tuple[str | int, ...]  # leads to a field; see `steps_of`
-MAP_OF_TWO = 0x82  # the first byte in MessagePack
+MAP_OF_TWO = 0x82  # the first byte of a MessagePack map with two entries
 Check = Callable[[object], None]
 MayOmit = Callable[["FieldInfo", object], bool]  # takes an unset field and its value
 
@@ -73,7 +73,8 @@ def keeping_unset(
 
     def dumps(value: object, decode: Decode) -> bytes:
         whole = encode(value)
-        with ignoring(ValueError):  # a union may need those fields to find its member
+        # Decoding can fail, because a union may need the omitted fields to find its member.
+        with ignoring(ValueError):
             sparse: bytes = encode_sparse(value)
             if sparse != whole and are_same(decode(sparse), decode(whole)):
                 return sparse
@@ -94,7 +95,8 @@ def is_constant(field: FieldInfo, value: object) -> bool:
 
 
 encode_whole = msgspec.msgpack.Encoder(enc_hook=encode_model).encode
-# For the log, which must keep its meaning if a default changes, and for sending a call to a node.
+# The first encodes for the log, which must keep its meaning if a default changes. The second
+# encodes a call that is sent to a node.
 encode_logged = keeping_unset(msgspec.msgpack, encode_whole, is_none_by_default)
 encode_sent = keeping_unset(msgspec.msgpack, encode_whole, is_constant)
 
@@ -136,7 +138,7 @@ def unset_fields(value: Any, may_omit: MayOmit) -> dict[object, object]:
 def steps_of(value: object) -> dict[Any, object]:
     """Return a value's members. Keys other than text are replaced by their positions."""
     found = members(value) or {}
-    if isinstance(value, (set, frozenset)):  # they have no order
+    if isinstance(value, (set, frozenset)):  # a set's members have no order
         return {}
     if isinstance(value, Mapping):
         return {k if type(k) is str else n: each for n, (k, each) in enumerate(found.items())}
@@ -198,7 +200,8 @@ def timeless_validator(kind: type) -> ValidateJson:
         if part.get("type") in ("date", "datetime"):
             checks.append(part.pop("now_op", None))
         elif part.get("type") in ("model", "dataclass"):
-            # pydantic would take the validator that the class itself has, and ignore its schema.
+            # A stand-in replaces the class, because pydantic would otherwise take the class's own
+            # validator, and ignore the modified schema.
             real = part["cls"]
             part["cls"] = type(real.__name__, (), {"__new__": lambda _: object.__new__(real)})
             part.pop("custom_init", None)

@@ -28,7 +28,8 @@ VERSION = slice(6, 8)  # follows the magic, and precedes the length of the heade
 VERSIONS = {b"\1\0": (10, "latin-1"), b"\2\0": (12, "latin-1"), b"\3\0": (12, "utf-8")}
 MAX_HEADER_BYTES = 10_000  # as in `numpy.load`
 HEADERS = 1024  # bounds the cache of parsed headers
-# numpy overflows on longer sizes, and crashes on some units of time.
+# The dtype is checked first, because numpy overflows on sizes with more digits, and crashes on some
+# units of time.
 TYPE = re.compile(r"[<>|=]?([biufcSUV][0-9]{1,8}|[Mm]8(\[([1-9][0-9]{0,8})?[A-Za-z]+\])?)")
 
 
@@ -52,14 +53,16 @@ def dumps(array: Any) -> bytes:
         with suppress(ValueError):
             numpy.save(file := BytesIO(), array, allow_pickle=False)
             data = file.getvalue()
-            if layout_of(header_of(data)).dtype == dtype:  # another package's is saved as void
+            # A dtype from another package is saved as void, so the header must be checked.
+            if layout_of(header_of(data)).dtype == dtype:
                 return data
     raise TypeError(f"the npy format cannot hold the dtype {dtype!s:.200}; use codec='pickle'")
 
 
 def reader() -> Decode:
     """Return a function that decodes a value. It is fastest while the header stays the same."""
-    # One tuple, so that threads replace it at once. No value has the first one's size.
+    # The last layout is kept in one tuple, so that threads replace it atomically. The initial size
+    # of -1 matches no value.
     latest: tuple[bytes, int, tuple[int, ...], Any, int, str] = b"", -1, (), None, 0, "C"
 
     def loads(data: bytes) -> object:
@@ -72,7 +75,8 @@ def reader() -> Decode:
             size = offset + prod(shape) * dtype.itemsize
             if len(data) != size:
                 raise ValueError(f"it has {len(data)} bytes, but its npy header describes {size}")
-            if dtype.names:  # a caller can rename the fields in place
+            if dtype.names:
+                # The dtype is copied, because a caller can rename its fields in place.
                 return ndarray(shape, deepcopy(dtype), bytearray(data), offset, None, order)
             latest = header, size, shape, dtype, offset, order
         return ndarray(shape, dtype, bytearray(data), offset, None, order)

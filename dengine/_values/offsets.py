@@ -31,10 +31,12 @@ def may_have_datetimes(kind: object) -> bool:
 
 
 def has_lost_offsets(written: object, data: bytes, read: object) -> bool:
-    if 0xFF in data and find_timestamp(data):  # one byte is found much faster
+    # The test for one byte comes first, because it is much faster than the search.
+    if 0xFF in data and find_timestamp(data):
         with ignoring(TypeError):
             return as_plain(written) != as_plain(read)
-        return offsets_in(written) != offsets_in(read)  # a record is the key of a dict
+        # `as_plain` has failed because a record is the key of a dict.
+        return offsets_in(written) != offsets_in(read)
     return False
 
 
@@ -46,7 +48,8 @@ def may_have_offsets(value: object, data: bytes) -> bool:
         return False
     try:
         return find_offset(to_json(value)) is not None
-    except (TypeError, ValueError):  # JSON lacks its keys
+    except (TypeError, ValueError):
+        # The value has keys that JSON cannot encode.
         return bool(offsets_in(value))
 
 
@@ -54,7 +57,7 @@ def offsets_in(value: object) -> list[object]:
     """Return the sorted offsets of the datetimes that are not in UTC."""
     found: list[Any] = []
     for part in within(value):
-        if isinstance(part, dict):  # `within` leaves out its keys
+        if isinstance(part, dict):  # `within` leaves out the keys of a dict
             found += offsets_in([*part])
         elif isinstance(part, datetime) and part.utcoffset():
             found.append(part.utcoffset())
@@ -80,7 +83,8 @@ def with_offsets(value: object, hook: Callable[..., object] = encode_model) -> A
     models = filter(is_model, {*map(type, within(value))})
     try:
         return convert(as_plain(value, DATE_TYPES["datetime"], *models, hook=hook))
-    except TypeError as error:  # plain data has no dict as a key
+    except TypeError as error:
+        # A record is the key of a dict. It would become a dict itself, which cannot be a key.
         pass_interrupt(error)
         raise ValueError(
             "a datetime would lose its offset, since a record is the key of a dict; use a tuple as "
@@ -90,7 +94,8 @@ def with_offsets(value: object, hook: Callable[..., object] = encode_model) -> A
 
 def for_sending(arguments: Any) -> Any:
     """The same for a caller that does not know the declared types, and only if it is needed."""
-    with ignoring(TypeError, ValueError, OverflowError, RecursionError):  # sending reports them
+    # Errors are ignored here, because sending the arguments reports them.
+    with ignoring(TypeError, ValueError, OverflowError, RecursionError):
         if find_timestamp(data := pack(arguments)) and data != pack(
             kept := with_offsets(arguments)
         ):

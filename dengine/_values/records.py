@@ -39,7 +39,8 @@ CLASSES = 1024  # bounds the caches, as programs may create classes without end
 UNTYPED = (Any, object, dict, list, tuple, set, frozenset)
 SEQUENCES = (list, tuple, deque, set, frozenset)
 SCALARS = frozenset((str, int, float, bool, bytes, NoneType))
-# msgspec ignores the item type of these, and pydantic makes some an iterator that encoding uses up.
+# msgspec ignores the item type of these types. For some of them, pydantic makes an iterator that
+# encoding uses up.
 ITERABLES = (abc.Iterable, abc.Container, abc.Reversible, abc.Generator)
 EMPTY_LAMBDAS = (lambda: []).__code__.co_code, (lambda: {}).__code__.co_code
 
@@ -101,7 +102,8 @@ def members(value: Any) -> Mapping[Any, object] | None:
     """Return the items of a container or the fields of a record, or None for any other value."""
     if isinstance(value, SEQUENCES):
         return dict(enumerate(value))
-    if is_table(value.__class__):  # only those that are loaded
+    if is_table(value.__class__):
+        # Only the columns that are already loaded are returned.
         columns = type(value).model_fields
         return {name: each for name, each in vars(value).items() if name in columns}
     return value if isinstance(value, Mapping) else fields_of(value)
@@ -155,7 +157,8 @@ def unknown_keys(value: Any, plain: object) -> list[Any]:
         return [*range(len(kind.__struct_fields__) + (config.tag is not None), len(plain))]
     if not isinstance(plain, Mapping) or getattr(kind, "__pydantic_root_model__", False):
         return []
-    if (names := field_names(kind)) is None:  # a TypedDict, if it is shorter
+    if (names := field_names(kind)) is None:
+        # A dict that is shorter than the plain data is a TypedDict that has dropped keys.
         is_shorter = isinstance(value, dict) and len(value) < len(plain)
         return [key for key in plain if key not in value] if is_shorter else []
     known = {key for name in names for key in keys_of(kind, name)}
@@ -219,7 +222,8 @@ def makes_empty(factory: object) -> bool:
 def types_in(kind: object, *, in_records: bool = True) -> list[object]:
     """Return a type and all those that it is made of. `list[int]` does not yield a bare `list`."""
     found = [kind]
-    by_hash = {hash_of(kind): [kind]}  # finds them quickly, as an API's models may have a thousand
+    # The index keeps lookups quick, as the models of an API may refer to a thousand types.
+    by_hash = {hash_of(kind): [kind]}
     for each in found:
         origin = get_origin(each)
         parts = [*map(type, get_args(each))] if origin is Literal else [*get_args(each)]
@@ -311,5 +315,6 @@ def refresh_rows(model: object) -> None:
 
 @cached_by_type
 def may_hold_rows(kind: type) -> bool:
-    base = getattr(sys.modules["sqlmodel"], "SQLModel", ())  # another thread may be importing it
+    # The class may be missing while another thread is still importing the module.
+    base = getattr(sys.modules["sqlmodel"], "SQLModel", ())
     return any(is_model(t) and issubclass(t, base) for t in types_in(kind))

@@ -16,7 +16,7 @@ from dengine._values.differences import MISSING, Part, hints_of, root_of
 from dengine._values.losses import LossError
 
 CanStore = Callable[[str, object, object], bool]  # takes the name of a codec, a type and a value
-MAX_DEPTH = 20  # of the search for a part, as a value may contain itself
+MAX_DEPTH = 20  # limits the search for a part, as a value may contain itself
 
 
 def explain(
@@ -31,18 +31,20 @@ def explain(
 ) -> str:
     """Return why the codec `name` has raised `error` for a value, and what to do."""
     why = reason(error)
-    # A pickled row could not load its related rows.
+    # Pickle is no remedy here, because a pickled row could not load its related rows.
     if for_result and records.rows_in(value):
         return f"{why}; annotate the function with a model that holds no table class"
     part = None
     if isinstance(error, LossError):
         part = error.part
-    elif not (for_result and memoized.has_iterator(value)):  # its caller still needs the items
+    elif not (for_result and memoized.has_iterator(value)):
+        # A result with an iterator is not searched, because its caller still needs the items.
         encoder = getattr(msgspec, name).Encoder(enc_hook=records.hook_for(kind))
         if part := unsupported_part(error, value, kind, encoder.encode):
             why += f" - at `${part.path}`"
     has_type = for_result or not for_cache
-    owner = "a cache with " if for_cache else ""  # its methods take no codec
+    # The methods of a cache take no codec, so the advice names the cache.
+    owner = "a cache with " if for_cache else ""
     if type(value).__name__ == "ndarray" and can_store("npy", type(value), value):
         if for_result:
             return f"{why}; annotate it as numpy.ndarray"

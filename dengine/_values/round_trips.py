@@ -50,12 +50,13 @@ def new_codec(name: str, kind: object, for_result: bool) -> tuple[RoundTrip, Dec
         return data, read
 
     def round_trip(value: object) -> tuple[bytes, object]:
-        if type(value) is OrderedDict:  # msgspec ignores `move_to_end`
+        # An OrderedDict is copied, because msgspec ignores the order that `move_to_end` gives.
+        if type(value) is OrderedDict:
             value = dict(value)
         data, read = write(value)
         check(value, read)
         if has_factories and encode(read) != data:
-            # Store the defaults that plain data lacks, or each read would make others.
+            # Store the defaults that the plain data lacks, or each read would generate new ones.
             with ignoring(ValueError):
                 complete, completed = write(read)
                 if are_same(read, completed):

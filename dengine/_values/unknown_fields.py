@@ -61,7 +61,8 @@ class Merger:
     def merge(self, stored: bytes, data: bytes) -> bytes:
         """Add the unknown fields of `stored` to `data`. Raise ValueError if one has no place."""
         value = None
-        with ignoring(Exception):  # a value of another type is replaced
+        # A stored value of another type fails to decode, and is simply replaced.
+        with ignoring(Exception):
             value = self.decode(stored)
         if value is None or self.is_complete(stored, value):
             return data
@@ -98,7 +99,9 @@ class Merger:
         return data
 
     def is_consumed(self, data: bytes, reduced: bytes) -> bool:
-        with ignoring(Exception):  # a default such as the time differs in any two reads
+        # A default such as the current time differs between any two reads, so only changes beyond
+        # those count.
+        with ignoring(Exception):
             return not self.changes(data, reduced) <= self.changes(data, data)
         return True
 
@@ -154,7 +157,8 @@ def drop_pruned(pair: Pair, hint: object, outer: Steps = ()) -> None:
     """
     value, plain = pair
     if is_record(value):
-        if getattr(value, "__pydantic_extra__", None) is not None:  # it keeps unknown fields itself
+        # A model with extras keeps unknown fields itself, so a missing one was removed.
+        if getattr(value, "__pydantic_extra__", None) is not None:
             for key in unknown_keys(*pair):
                 del plain[key]
         hints = records.field_types(type(value))
@@ -215,7 +219,8 @@ def parts_of(pair: Pair) -> dict[object, Pair]:
     if is_record(value):
         forms = records.by_field(type(value), members, plain)
     elif isinstance(value, Mapping) and isinstance(plain, dict):
-        is_named = members.keys() <= plain.keys()  # otherwise the keys keep their order
+        # If decoding has changed the keys, they are matched by position.
+        is_named = members.keys() <= plain.keys()
         forms = plain if is_named else dict(zip(members, plain.values(), strict=False))
     elif isinstance(plain, list):
         forms = dict(enumerate(plain))
