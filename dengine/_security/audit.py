@@ -36,7 +36,8 @@ if TYPE_CHECKING:
 Change = tuple[bytes | None, bytes | None]  # a key, if it is known, and its new value
 RESPONSE_WAIT_S = 1.0  # how long the response to an admin request waits for its line
 CLOSE_WAIT_S = 3.0  # how long a closing node waits for a destination that makes progress
-request: ContextVar[Any] = ContextVar("request")  # that this task is serving; it has an `origin`
+# This is the request that the current task is serving. It has an `origin` method.
+request: ContextVar[Any] = ContextVar("request")
 
 
 class Audit:
@@ -63,12 +64,14 @@ class Audit:
         lines = []
         with suppress(OSError), open(PENDING_FILE, "rb", opener=self._files.open) as file:
             for text in file:
-                with suppress(ValueError):  # a power cut has left half a line
+                # A power cut may have left half a line, which is skipped.
+                with suppress(ValueError):
                     fields = json.loads(text)
                     if not self._access.audit_values:
                         fields = {name: fields[name] for name in fields if "value" not in name}
                     lines.append(json.dumps(fields))
-        self._writer.add(Kind.PUT, lines)  # so that none is dropped
+        # The lines are added as puts, because lines of that kind are never dropped.
+        self._writer.add(Kind.PUT, lines)
         self._resumed = len(lines)
 
     async def record(
@@ -136,7 +139,8 @@ class Audit:
     def _remove_resumed(self) -> None:
         if 0 < self._resumed <= self._writer.written:
             self._resumed = 0
-            with suppress(OSError):  # the next start then repeats its lines
+            # If the file cannot be removed, the next start repeats its lines.
+            with suppress(OSError):
                 self._files.remove(PENDING_FILE)
 
     def _record_gap(self) -> None:

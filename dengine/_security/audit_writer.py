@@ -34,12 +34,15 @@ class Kind(Enum):
 
 MAX_BYTES = {Kind.PUT: 64 << 20, Kind.DELETE: 32 << 20, Kind.ADMIN: 4 << 20}  # of unwritten lines
 PENDING_FILE = "audit.pending"  # in the data directory: lines that wait for the next start
-STALL_S = 2.0  # without progress, after which the destination counts as stuck
+STALL_S = 2.0  # after this long without progress, the destination counts as stuck
 RETRY_S = 0.1  # delay after a failed write
-CHUNK_BYTES = 128 << 10  # per write, after each of which the thread must wait for the GIL
-HANDLER_CHUNK_BYTES = 2 << 10  # so that an application's slow handler does not count as stuck
+# This much is written at once. After each write, the thread must wait for the GIL.
+CHUNK_BYTES = 128 << 10
+# A log handler gets small chunks, so that an application's slow handler does not count as stuck.
+HANDLER_CHUNK_BYTES = 2 << 10
 log = logging.getLogger("dengine.audit")
-log.setLevel(log.level or logging.INFO)  # whatever the level of the other loggers
+# The audit log has its own level, so that the level of the other loggers does not silence it.
+log.setLevel(log.level or logging.INFO)
 
 
 class AuditWriter:
@@ -124,7 +127,8 @@ class AuditWriter:
         return chunk
 
     def _write(self, lines: list[str]) -> None:
-        if self.file:  # it is reopened each time, so it can be rotated at any moment
+        if self.file:
+            # The file is reopened each time, so that it can be rotated at any moment.
             append(self.file, lines, lambda path, flags: os.open(path, flags, FILE_MODE))
         else:  # without a handler, only warnings are printed
             logs.log_now(log, logging.INFO if log.hasHandlers() else logging.WARNING, lines)
@@ -145,7 +149,8 @@ def append(name: str, lines: list[str], opener: Callable[[str, int], int]) -> No
     """Append all the lines to a file, or raise OSError and append none."""
     text = "".join(f"{line}\n" for line in lines)
     with open(name, "ab", buffering=0, opener=opener) as file:
-        # A power cut may have left half a line, or the file may be one that cannot be truncated.
+        # The file may end in half a line, after a power cut or a failed write that could not be
+        # truncated. The new lines then begin with a newline.
         if size := os.fstat(file.fileno()).st_size:
             with suppress(OSError), open(name, "rb", buffering=0, opener=opener) as old:
                 if os.pread(old.fileno(), 1, size - 1) not in (b"\n", b""):

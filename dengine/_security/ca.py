@@ -25,7 +25,8 @@ ADVICE = "choose another directory"
 AUTHORITY = "ca"
 DAY = datetime.timedelta(days=1)
 AUTHORITY_DAYS = 3650
-RENEW_DAYS = 30  # a certificate is due this long before it expires, which is before nodes warn
+# A certificate is due for renewal this long before it expires, which is before nodes warn.
+RENEW_DAYS = 30
 LOOPBACK = ("localhost", "127.0.0.1", "::1")  # included in every node certificate
 
 

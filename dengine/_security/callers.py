@@ -19,7 +19,8 @@ from dengine._security.tokens import (
 )
 
 ANONYMOUS = Caller("", ())
-UNKNOWN_CERTIFICATE = Caller("", ())  # it needs a token, and this node knows of none
+# This is the caller of a certificate that needs a token, if this node knows of none for it.
+UNKNOWN_CERTIFICATE = Caller("", ())
 OPERATOR = Caller(OPERATOR_NAME, ((Permission.ADMIN, b""),))
 
 
@@ -59,7 +60,9 @@ def find_caller(
         return caller_from_record(name, found)
     for each in certificate:
         if (owner := owners(records).get(each)) is not None:
-            if is_marker(owner):  # the token of its next name might permit more
+            if is_marker(owner):
+                # The search stops here, since a token for the certificate's next name might permit
+                # more.
                 return UNKNOWN_CERTIFICATE
             return caller_from_record(owner, records[owner.encode()])
     return ANONYMOUS
@@ -72,7 +75,7 @@ def caller_from_record(name: str, record: bytes) -> Caller:
         (Permission[permission.upper()].value, prefix)
         for grant in (fields, *fields.allow)
         for permission in grant.rights
-        if permission in PERMISSIONS  # ignore those added by later versions
+        if permission in PERMISSIONS  # ignore permissions added by later versions
         for prefix in grant.prefixes or (b"",)
     )
     return Caller(name, tuple(grants))

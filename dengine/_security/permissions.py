@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from dengine._model.outcomes import PackedOperations
 
 READ, WRITE, WATCH, ADMIN = Permission.READ, Permission.WRITE, Permission.WATCH, Permission.ADMIN
-# An operation needs all of its permissions. One that is missing here needs ADMIN.
+# An operation needs all of its permissions. An operation that is not listed needs ADMIN.
 OPERATIONS = {
     "compare": (READ,), "get": (READ,), "entry": (READ,), "items": (READ,), "keys": (READ,),
     "count": (READ,), "put": (WRITE,), "delete": (WRITE,), "delete_range": (WRITE,),

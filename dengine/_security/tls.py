@@ -155,7 +155,8 @@ class Identity:
                 raise ConfigError(why)
             log.warning("%s", why)
         elif self.host and peer_rejection(new._replace(outgoing=old.outgoing), self.host):
-            # Not refused: the others may have the new files too, and a stolen CA must be removable.
+            # The files are accepted anyway, because the other nodes may have the new files too, and
+            # it must be possible to remove a stolen CA.
             log.warning(
                 "nodes that still have the previous TLS files cannot connect to this one; "
                 "replace theirs too"
@@ -216,7 +217,8 @@ class Identity:
         settings = self.settings
         peer = "peer_" if settings.peer_certificate else ""
         clients = self._client_context("http/1.1")
-        http2 = self._client_context("h2", "http/1.1")  # a gRPC proxy may offer both
+        # HTTP/2 is preferred, because a gRPC proxy may offer both protocols.
+        http2 = self._client_context("h2", "http/1.1")
         peers = self._context(ssl.PROTOCOL_TLS_SERVER, peer, "authority")
         outgoing = self._context(ssl.PROTOCOL_TLS_CLIENT, peer, "authority")
         found = {

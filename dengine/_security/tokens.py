@@ -39,9 +39,9 @@ SECRET_BYTES = 24
 CHECK_BYTES = 3  # checksum that detects a truncated or mistyped token
 MAX_TOKENS = 10_000  # per cluster
 OPERATOR_NAME = "local"  # name of the admin token that each node creates for its operator
-OPERATOR_START = rf"{OPERATOR_NAME}\.".encode()  # matches the start of its file
-# The start of a marker's name. Release 0.10 takes a marker for a token without permissions. The
-# hyphen sorts first, so the certificate's real token wins there as long as it exists.
+OPERATOR_START = rf"{OPERATOR_NAME}\.".encode()  # matches the start of that token's file
+# This is the start of a marker's name. Release 0.10 takes a marker for a token without permissions.
+# The hyphen sorts first, so in that release the certificate's real token wins as long as it exists.
 MARKER = "-certificate-"
 
 
