@@ -34,10 +34,12 @@ class Access(Enum):
     """What a command can use instead of the directory's socket."""
 
     SOCKET_ONLY = auto()
-    GET = auto()  # a closed store, which saves starting a helper; also accepts a read-only socket
-    SCAN = auto()  # a closed store
-    PUT = auto()  # the open store, which accepts larger values, unless a token is to be checked
-    IMPORT = auto()  # the open store, which is created if need be
+    # GET loads a closed store, which saves starting a helper. It also accepts a read-only socket.
+    GET = auto()
+    SCAN = auto()  # loads a closed store
+    # PUT uses the open store, which accepts larger values, unless a token is to be checked.
+    PUT = auto()
+    IMPORT = auto()  # uses the open store, which is created if need be
 
 
 directory_option = click.option(
@@ -61,7 +63,8 @@ def attached(
         with suppress(OSError):
             os.remove(os.path.join(directory, SERVED_FILE))
     with dengine._shared.launch.early_helper(directory):
-        later.load("dengine.client")  # for the command, while the helper is still loading
+        # The client that the command needs is imported while the helper is still starting.
+        later.load("dengine.client")
         store = dengine.store.open_store(directory, shared=True, lock_timeout=0)
     assert isinstance(store, dengine.store._shared.SharedStore)
     with store:
@@ -124,7 +127,9 @@ def with_directory(command: Callable[..., None], access: Access) -> Callable[...
             token = os.path.join(directory, ADMIN_TOKEN_FILE)
             ctx = click.get_current_context()
             is_given = ctx.get_parameter_source("token_file") is ParameterSource.COMMANDLINE
-            if not (is_given or os.path.exists(token)):  # then the shell's token is a cluster's
+            if not (is_given or os.path.exists(token)):
+                # The directory has no token, so one in the environment must be meant for some
+                # cluster.
                 names = os.environ.keys() & {TOKEN, TOKEN_FILE}
                 ctx.meta[IGNORED] = {name: os.environ.pop(name) for name in names}
             has_token = os.environ.get(TOKEN) or os.environ.get(TOKEN_FILE)

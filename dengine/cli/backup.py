@@ -270,7 +270,8 @@ def open_snapshot(directory: str, allow_stale: bool) -> BinaryIO:
                 shared.count(limit=1)  # a linearizable read makes the node catch up
             except errors.UnavailableError:
                 report_stale(directory, allow_stale)
-            with suppress(FileNotFoundError):  # the snapshot of another backup has replaced it
+            # Another backup may replace the snapshot before it is opened, so try a second time.
+            with suppress(FileNotFoundError):
                 return open(shared.snapshot(), "rb")
             return open(shared.snapshot(), "rb")
     with open_store(directory) as (data_dir, store):
@@ -362,10 +363,11 @@ def take_snapshot(urls: list[str], timeout: float, allow_stale: bool) -> tuple[s
 
     Otherwise return the newest one with `allow_stale`, or raise UnavailableError.
     """
-    stale: dict[tuple[str, int], int] = {}  # the revision of each
+    stale: dict[tuple[str, int], int] = {}  # each snapshot's revision, by URL and index
     for url in urls:
         try:
-            if len(urls) > 1:  # so that a frozen node does not cost the whole timeout
+            if len(urls) > 1:
+                # Probe the node first, so that a frozen one does not cost the whole timeout.
                 with open_response(f"{url}/health", min(timeout, PROBE_S)):
                     pass
             info = request_snapshot(url, timeout)

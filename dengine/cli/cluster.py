@@ -242,7 +242,8 @@ def listen_to_signals(loop: asyncio.AbstractEventLoop, stop_requested: asyncio.E
         if stops:
             stop_requested.set()
 
-    for number in (signal.SIGINT, signal.SIGTERM):  # even if a script's & has ignored SIGINT
+    # The handlers are installed even if a script's `&` has made the process ignore SIGINT.
+    for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, on_signal, number)
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # respect nohup
         stops = has_terminal()

@@ -165,7 +165,8 @@ def write(chunks: Iterable[bytes]) -> bool:
 def to_ascii(lines: bytes) -> bytes:
     """Escape all other characters, as PowerShell's `>` would decode them with its code page."""
     text = json.dumps(lines.decode())[1:-1]
-    # Undo what that did to the JSON's own syntax. A raw NUL cannot occur in it.
+    # Undo the escaping of the JSON's own syntax. NUL serves as a placeholder, because a raw NUL
+    # cannot occur in JSON.
     for escaped, plain in ("\\\\", "\0"), ('\\"', '"'), ("\\n", "\n"), ("\0", "\\"):
         text = text.replace(escaped, plain)
     return text.encode()

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 PUT_BYTES = 100  # more than the JSON around a put with a TTL
 BATCH_BYTES = MAX_CHANGES * PUT_BYTES  # within every default limit
-SPARE_BYTES = 8192  # of a line, for the key and the syntax
+SPARE_BYTES = 8192  # bytes of a line that are allowed for the key and the syntax
 ONE_PER_LINE = 'write one JSON object on each line, such as {"key": "a", "value": "1"}'
 
 
@@ -158,7 +158,8 @@ class Writer:
                 raise
 
     def send(self, puts: list[Put]) -> None:
-        if any(put.ttl for put in puts):  # a batch takes no TTLs, but is faster
+        # A batch is faster than a transaction, but takes no TTLs.
+        if any(put.ttl for put in puts):
             then = [{"put": {"key": put.key, "value": put.value, "ttl": put.ttl}} for put in puts]
             self.db.txn((), then, timeout=self.timeout)
         else:
@@ -180,7 +181,8 @@ def batches(text: io.TextIOWrapper, value_bytes: int) -> Iterator[list[Put]]:
                     f"the line is too long; write one object on each line, with a value of at most "
                     f"{value_bytes} bytes"
                 )
-            if (line := line.lstrip("\ufeff")) and not line.isspace():  # files may be concatenated
+            # Any line may begin with a byte order mark, because files may be concatenated.
+            if (line := line.lstrip("\ufeff")) and not line.isspace():
                 key, value, ttl = parse(line)
                 more = (len(key) + len(value)) * 4 // 3 + PUT_BYTES
                 if puts and size + more > BATCH_BYTES:
@@ -227,7 +229,8 @@ def parse(line: str) -> tuple[bytes, bytes, float | None]:
         raise ValueError("the key is empty; fill it in, or remove the line")
     if len(key) > MAX_KEY_BYTES:
         raise ValueError(f"the key has {len(key)} bytes; shorten it to at most {MAX_KEY_BYTES}")
-    # msgspec takes the last of duplicate fields. Each further field has quotes around its name.
+    # msgspec silently takes the last of duplicate fields. They are found by counting quotes,
+    # because each further field has quotes around its name.
     quotes = 8 if found.ttl is UNSET else 10
     if (
         line.count('"') != quotes

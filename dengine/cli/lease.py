@@ -104,7 +104,8 @@ def list_leases(endpoint: str, timeout: float, *, as_json: bool) -> None:
         for row in rows
     ]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-    for line in lines:  # a table of rich takes a millisecond per row
+    # The lines are formatted by hand, because a `rich` table takes a millisecond per row.
+    for line in lines:
         click.echo(f" {'  '.join(map(str.ljust, line, widths))} ")
 
 

@@ -61,7 +61,8 @@ def showing_progress(past: Past, *, hidden: bool = False) -> Iterator[None]:
         try:
             yield
         finally:
-            bar.hidden = True  # a cursor may go on later, while something else is shown
+            # The bar is hidden, as a cursor may advance later, while something else is shown.
+            bar.hidden = True
 
 
 def of_nodes(urls: list[str], timeout: float) -> list[Archive]:
@@ -91,7 +92,8 @@ def node_source(url: str, timeout: float) -> Source:
     def describe() -> Contents:
         with requiring_release(url), open_response(f"{url}/admin/past", timeout) as response:
             contents: Contents = json.load(response)
-            _ = contents["bases"]  # anything else that responds with JSON is reported as no node
+            # A JSON response without this field raises, and is reported as not from a node.
+            _ = contents["bases"]
             return contents
 
     def read(name: str, offset: int) -> bytes:
@@ -107,7 +109,8 @@ def requiring_release(url: str) -> Iterator[None]:
     try:
         yield
     except errors.RequestError as error:
-        if error.cause != "health_port":  # its answer to a route that it does not know
+        # "health_port" is the cause with which a health port rejects an unknown route.
+        if error.cause != "health_port":
             raise
         raise errors.RequestError(f"{url} runs a release before 0.11; upgrade it first") from None
 

@@ -64,7 +64,8 @@ def repair(directory: str, yes: bool) -> None:
         control.close(opened.open_driver(setup))
         audit(opened.files, read_meta(opened.files)["node"], "repair", opened.path)
         jump = restore.jump_from(last_revision(opened.files, setup))
-    # The constant jump of a recovering node is not enough: the lost entries may include others.
+    # The constant jump of a recovering node is not enough, because the lost entries may include
+    # other jumps of the revision.
     with open_store(directory, jump):
         pass
     click.echo(

@@ -55,7 +55,7 @@ class Status(Watched, total=False):
     # Added by the command
     node: int | None
     lag: int
-    denied: str  # why it shows only its public status
+    denied: str  # why the node shows only its public status
 
 
 class Report(Status):

@@ -89,7 +89,8 @@ def run(name: str, ttl: float, endpoint: str, timeout: float, command: tuple[str
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     with Client(endpoint, timeout) as client:
         shown = masked_lock(bytes_of(name))
-        os.environ.update(click.get_current_context().meta.get(IGNORED, {}))  # for the command
+        # The command gets back the variables that --dir has unset.
+        os.environ.update(click.get_current_context().meta.get(IGNORED, {}))
         candidate = None
         while True:
             status = None

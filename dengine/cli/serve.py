@@ -81,7 +81,8 @@ def serve(
     level = logs.setup(log_level)
     settings = config.load(files[0], {OVERRIDES[name]: value for name, value in flags.items()})
     logs.setup(level, settings.cluster.node_id)
-    # The helper of a shared store may have the ports, until the server makes it stop.
+    # The ports are not checked for a shared store, whose helper may hold them until the server
+    # makes it stop.
     if not os.path.exists(os.path.join(settings.cluster.db_root_dir, START_FILE)):
         with suppress(ports.NoAddressError):  # reported by the server, with exit status 1
             ports.check(settings)

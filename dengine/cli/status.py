@@ -226,7 +226,8 @@ def problems(node: Report) -> Iterator[str]:
         yield f"{node['url']} is {node['health']}"
         return
     _, headline, troubles = verdict_of({**node, "node_id": node.get("node")})
-    if headline and node.get("formed") is not False:  # `advice` knows more about that
+    # For a cluster that has not formed yet, `advice` gives a better explanation.
+    if headline and node.get("formed") is not False:
         yield headline
     if "denied" in node:
         yield f"{name(node)} shows only its public status: {node['denied']}"
@@ -284,7 +285,8 @@ def splits(up: list[Report]) -> Iterator[str]:
         yield "these nodes belong to different clusters: " + "; ".join(
             f"{' and '.join(urls)} (ID {nodes[urls[0]]['cluster_id']})" for urls in clusters
         )
-    leaders = {  # two addresses may lead to one node
+    # Leaders are told apart by identity, because two addresses may lead to one node.
+    leaders = {
         (node["node"], node["term"], str(node.get("incarnations"))): f"{name(node)} at {url}"
         for url, node in nodes.items()
         if node.get("role") == "leader"

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from dengine._api._sync import Database
 
 SOME_LEFT = 7  # exit status
-SPOOL_BYTES = 8 << 20  # of old values, beyond which they go to a temporary file
+SPOOL_BYTES = 8 << 20  # old values beyond this size go to a temporary file
 # A batch fits a node's default limit on requests, and keeps it busy for only a few milliseconds.
 BATCH_WRITES, BATCH_BYTES = 2000, 700_000
 ARGUMENTS = "dengine.arguments"  # in click's `meta`
@@ -86,7 +86,9 @@ def undo(
             past = stack.enter_context(sources.opened(None, health, timeout))
             db = client = stack.enter_context(Client(endpoint, timeout))
             sources.require_same_cluster(past, client)
-        else:  # first, so that a closed store has a node, whose past is then read
+        else:
+            # The store is attached first, so that a closed store gets a node, whose past is then
+            # read.
             db = stack.enter_context(attached(directory, "endpoint"))
             past = stack.enter_context(sources.opened(directory, health, timeout))
         first = past.resolve(since)
@@ -115,7 +117,8 @@ def undo(
             if until is None:
                 print_error("without --until, this undoes every change up to now, also good ones")
             confirm("Make these changes?", yes)
-            cursor.catch_up()  # with what was written while the question was open
+            # Catch up with what was written while the question was open.
+            cursor.catch_up()
             write_all(db, (plan.still_due(each, outcome) for each in writes), outcome, total)
     report(outcome)
 
@@ -224,7 +227,8 @@ def write(db: Database, writes: list[Write], outcome: Outcome, progress: Progres
         if isinstance(error, errors.TooLargeError):
             raise
         [(key, old, _)] = writes
-        if db.get_many([key]) != [old]:  # otherwise another run has been faster
+        # If the key already has its old value, another run of the command was faster.
+        if db.get_many([key]) != [old]:
             outcome.written_later.append(key)
     else:
         progress.count += len(writes)

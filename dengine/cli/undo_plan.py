@@ -21,9 +21,10 @@ if TYPE_CHECKING:
     from dengine._core.store.kv import Pin
 
 EXAMPLES = 5  # keys of each kind that a preview shows
-# In the file, in place of an old value. None stands for a key that did not exist.
+# In the spool file, these markers take the place of an old value. None stands for a key that did
+# not exist.
 HAD_LEASE = 1
-CHANGED_BEFORE = 2  # within the interval
+CHANGED_BEFORE = 2  # the key was already changed earlier in the interval
 T = TypeVar("T")
 Write = tuple[bytes, bytes | None, int]  # a key, its old value, and the revision that it must have
 
@@ -44,7 +45,7 @@ class Group:
 class Outcome:
     """What has become of the keys that need no write, and which revisions the writes have."""
 
-    done: int = 0  # they have their old value
+    done: int = 0  # keys that already have their old value
     written_later: list[bytes] = field(default_factory=list)
     had_lease: set[bytes] = field(default_factory=set)
     first_revision: int = 0
@@ -75,9 +76,11 @@ class Plan:
         self.until = until
         self.changes: Spool[tuple[int, bytes | None, Any]] = Spool(file)
         self.has_others = False  # a revision has also changed keys without the prefixes
-        self.created: set[bytes] = set()  # `old_values` removes those that were deleted first
+        # These keys were created in the interval. `old_values` removes those that had been deleted
+        # first.
+        self.created: set[bytes] = set()
         self.deleted_later: set[bytes] = set()
-        self.locks = 0  # their changes
+        self.locks = 0  # the number of changes to the keys of locks
 
     def add(self, changes: list[Any]) -> None:
         """Take the changes of a replay; see `Replay.observe`."""

@@ -76,7 +76,9 @@ def descendants() -> list[int]:
         for pid in sorted(new):
             with suppress(OSError), open(f"/proc/{pid}/stat", "rb") as file:
                 state, parent, *_, threads = file.read().rpartition(b") ")[2].split()[:18]
-                if state not in b"ZX" or int(threads) > 1:  # the state is the main thread's
+                # The state is only that of the main thread, so a zombie may still have live
+                # threads.
+                if state not in b"ZX" or int(threads) > 1:
                     is_ours = MARK in os.environ and pid != os.getpid() and is_marked(pid)
                     parents[pid] = os.getpid() if is_ours else int(parent)
     found = [os.getpid()]
@@ -89,7 +91,8 @@ def signal_all(number: int) -> bool:
     """Send a signal to all descendants. Return whether any of them received it."""
     sent = False
     for pid in descendants():
-        with suppress(ProcessLookupError, PermissionError):  # it may have changed its user
+        # A process may have exited, or may have changed its user.
+        with suppress(ProcessLookupError, PermissionError):
             os.kill(pid, number)
             sent = True
     return sent
@@ -201,7 +204,8 @@ def main() -> None:
     os.set_blocking(wakeup_fd, False)
     os.set_blocking(wakeup_writer, False)
     signal.set_wakeup_fd(wakeup_writer, warn_on_full_buffer=False)
-    for number in (signal.SIGCHLD, *STOPS, *FORWARDED):  # meant for the command
+    # These signals must not stop the watchdog. Except for SIGCHLD, they are meant for the command.
+    for number in (signal.SIGCHLD, *STOPS, *FORWARDED):
         if signal.getsignal(number) is not signal.SIG_IGN or number == signal.SIGCHLD:
             signal.signal(number, lambda *_: None)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, FORWARDED)

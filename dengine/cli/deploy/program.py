@@ -100,6 +100,7 @@ def installation(program: str, *, is_local: bool) -> Installation:
         [
             f"sudo python3 -m venv {SYSTEM_PREFIX}",
             f"sudo {SYSTEM_PREFIX}/bin/pip install {package}",
-            f"sudo chmod -R a+rX {SYSTEM_PREFIX}",  # sudo keeps a stricter umask
+            # sudo keeps the user's umask if it is stricter, which could hide the files.
+            f"sudo chmod -R a+rX {SYSTEM_PREFIX}",
         ],
     )

@@ -297,7 +297,8 @@ def first_token(plan: Plan) -> Target:
     """Return the step that uses the admin.token of node 1 to create a token for all nodes."""
     new = "token new ops --admin"
     first = plan.nodes()[0]
-    if {*plan.targets} <= {*CONTAINERS}:  # their environment has the options
+    if {*plan.targets} <= {*CONTAINERS}:
+        # The containers have the connection options in their environment.
         inside = (
             "docker compose exec -T n1"
             if COMPOSE in plan.targets
@@ -305,7 +306,8 @@ def first_token(plan: Plan) -> Target:
         )
         command = f"{inside} dengine {new}"
     else:
-        if SYSTEMD in plan.targets:  # the data directory is private, and sudo has its own PATH
+        if SYSTEMD in plan.targets:
+            # The private data directory needs sudo, whose own PATH needs the program's full path.
             binary, data = f"sudo {plan.service_program}", plan.data or DATA_DIR
         elif plan.is_local:
             binary, data = (

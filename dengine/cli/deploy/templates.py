@@ -42,7 +42,7 @@ def write(directory: str, texts: Mapping[str, str], *, force: bool) -> None:
     done: list[str] = []
     try:
         os.makedirs(directory, exist_ok=True)
-        # It is private, so nobody can open a key before that has its mode.
+        # The scratch directory is private, so nobody can open a key file before its mode is set.
         with tempfile.TemporaryDirectory(prefix=".dengine-", dir=directory) as scratch:
             for name, text in texts.items():
                 file = Path(scratch, name)

@@ -38,7 +38,7 @@ FAULTS = {
 ZEROS = bytes(PAGE)
 SEGMENT_NAME = re.compile(r"[0-9a-f]{16}\.seg")
 SNAPSHOT_NAME = re.compile(r"[0-9a-f]{16}\.snap")
-# What the files that are not verified are, by the pattern of their path.
+# This describes the files that are not verified, by the pattern of their path.
 OTHER_FILES = {
     r"meta\.lost": "an old `meta` replaced by a rejoin; ignored",
     r"meta\.new": "an incomplete `meta`; ignored",
@@ -113,7 +113,8 @@ class Segment:
     bad_marks: list[int] = field(default_factory=list)  # offsets of damaged watermarks
     first_record_index: int = 0  # index field of the first record, not yet verified
     headless: bool = False  # the header is damaged and was rebuilt from the first record
-    # live, dead, left out, prepared, blank, foreign, newer, damaged, out of place
+    # The state is one of: live, dead, left out, prepared, blank, foreign, newer, damaged, out of
+    # place.
     state: str = "not judged"
     start: int = SEGMENT_DATA  # offset of its first relevant record
     last: int = 0  # last readable entry

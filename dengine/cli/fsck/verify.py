@@ -123,7 +123,8 @@ class Verification(Findings):
     def has_other_voters(self) -> bool:
         if self.configs or self.mark["epoch"]:
             return bool(self.mark.get("shared") or (self.configs and not self.is_sole_voter))
-        return self.cluster != self.incarnation  # since 0.4, a single node has one ID for both
+        # Since 0.4, a single node has the same ID for its cluster and its incarnation.
+        return self.cluster != self.incarnation
 
     @property
     def remedy(self) -> str:
