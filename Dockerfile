@@ -1,4 +1,4 @@
-# An image for one node, standalone or in a cluster: docker build --tag dengine:0.10.0 .
+# An image for one node, standalone or in a cluster: docker build --tag dengine:0.11.0 .
 #
 # The build compiles dengine. To skip that, pass --build-arg PACKAGE=dist/NAME.whl with a wheel from
 # `make wheels` that matches the Python of BASE. The node reads its settings from

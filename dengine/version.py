@@ -1,3 +1,3 @@
 """The package version, read by the build and reported by nodes."""
 
-VERSION = "0.11.0.dev0"
+VERSION = "0.11.0"
