@@ -5,7 +5,7 @@ They belong to a newer or older version of the class, which another process may 
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterator, Mapping
 from decimal import Decimal
 from typing import Any, TypeVar, get_origin
@@ -20,6 +20,7 @@ from dengine._values.records import SCALARS, SEQUENCES, is_model, is_record, unk
 
 # A decoded value, or a part of it, and its plain form, which these functions change.
 Pair = tuple[Any, Any]
+Fields = dict[object, object]  # the plain form of a record
 Steps = tuple[tuple[object, object], ...]  # nested containers, each with the key of the next
 Undeclared = TypeVar("Undeclared")  # the hint of a value whose annotation is not known
 PLAIN: dict[str, tuple[Encode, Decode]] = {
@@ -54,7 +55,7 @@ class Merger:
         """Return, as Class.field, what is lost when `stored` is decoded."""
         if self.is_complete(stored, value := self.decode(stored)):
             return set()
-        drop_pruned(pair := (value, self.decode_plain(stored)), self.kind)
+        drop_pruned(pair := self.pair_of(value, stored), self.kind)
         self.drop_consumed(pair)
         return {f"{type(holder).__name__}.{key}" for (holder, _), key in unknown_in(pair)}
 
@@ -66,7 +67,7 @@ class Merger:
             value = self.decode(stored)
         if value is None or self.is_complete(stored, value):
             return data
-        old = value, self.decode_plain(stored)
+        old = self.pair_of(value, stored)
         drop_pruned(old, self.kind)
         self.drop_consumed(old)
         if not has_unknown(old):
@@ -75,6 +76,47 @@ class Merger:
         self.carry(old, new, "$")
         self.drop_consumed(new)
         return self.encode_plain(new[1])
+
+    def pair_of(self, value: object, stored: bytes) -> Pair:
+        """Return a value with the plain form of `stored`, whose lists get the value's order."""
+        plain = self.decode_plain(stored)
+        with ignoring(Exception):  # a value that cannot be encoded again has no order to compare
+            self.align(plain, self.decode_plain(self.encode(value)))
+        return value, plain
+
+    def align(self, stored: object, decoded: object) -> None:
+        """Move stored items to where a validator has put them, if it sorts or filters a list."""
+        if isinstance(stored, dict) and isinstance(decoded, dict):
+            for key in stored.keys() & decoded.keys():
+                self.align(stored[key], decoded[key])
+        elif isinstance(stored, list) and isinstance(decoded, list):
+            if decoded and len(stored) > 1 and all(type(each) is dict for each in stored + decoded):
+                stored[:] = self.in_order_of(decoded, stored)
+            for parts in zip(stored, decoded, strict=False):
+                self.align(*parts)
+
+    def in_order_of(self, decoded: list[Fields], stored: list[Fields]) -> list[Fields]:
+        """Match items by the fields that decoding leaves unchanged. The others go last."""
+        stored_marks: list[tuple[bytes, ...]] = [()] * len(stored)
+        decoded_marks: list[tuple[bytes, ...]] = [()] * len(decoded)
+        in_place = 0
+        for key in decoded[0]:
+            before = [self.encode_plain(item.get(key)) for item in stored]
+            after = [self.encode_plain(item.get(key)) for item in decoded]
+            in_place += before == after
+            more_stored = [(*mark, each) for mark, each in zip(stored_marks, before, strict=True)]
+            more_decoded = [(*mark, each) for mark, each in zip(decoded_marks, after, strict=True)]
+            if Counter(more_decoded) <= Counter(more_stored):
+                stored_marks, decoded_marks = more_stored, more_decoded
+        # A validator that renumbers the items has not moved them, so a move must explain more
+        # fields than the stored order does.
+        if len(decoded_marks[0]) <= in_place:
+            return stored
+        places: dict[tuple[bytes, ...], deque[int]] = defaultdict(deque)
+        for place, mark in enumerate(stored_marks):
+            places[mark].append(place)
+        order = [places[mark].popleft() for mark in decoded_marks]
+        return [stored[place] for place in dict.fromkeys([*order, *range(len(stored))])]
 
     def drop_consumed(self, whole: Pair) -> None:
         """Remove the keys that are no fields, but that a validator reads."""

@@ -2,7 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import field, make_dataclass
-from typing import NotRequired, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 from uuid import UUID, uuid4
 
 import attrs
@@ -111,6 +111,41 @@ def test_a_field_that_a_validator_or_an_alias_has_consumed_is_dropped(store, cod
     plain["k"] = {"name": "Ada", "years": 36, "is_blocked": True}
     user = users.modify("k", lambda user: user.model_copy(update={"full_name": "Ada L."}))
     assert plain["k"] == {"full_name": "Ada L.", "age": 36, "id": str(user.id), "is_blocked": True}
+
+
+def renumbered(lines):
+    return [line.model_copy(update={"rank": rank}) for rank, line in enumerate(lines)]
+
+
+def in_lower_case(lines):
+    return [line.model_copy(update={"name": line.name.lower()}) for line in lines]
+
+
+@pytest.mark.parametrize(
+    ("validate", "notes"),
+    [
+        (lambda lines: sorted(lines, key=lambda line: line.rank), "bca"),
+        (lambda lines: in_lower_case(sorted(lines, key=lambda line: line.rank)), "bca"),
+        (lambda lines: [line for line in lines if line.rank], "ac"),
+        (renumbered, "abc"),
+        (in_lower_case, "abc"),
+    ],
+)
+def test_fields_stay_with_their_items_whatever_a_validator_does(store, codec, validate, notes):
+    class Line(pydantic.BaseModel):
+        rank: int
+        name: str
+
+    class Order(pydantic.BaseModel):
+        lines: Annotated[list[Line], pydantic.AfterValidator(validate)]
+        is_paid: bool = False
+
+    plain, orders = store.typed("o/", codec=codec), store.typed("o/", Order, codec=codec)
+    ranks = {"a": 2, "b": 0, "c": 1}
+    plain["k"] = {"lines": [{"rank": n, "name": x.upper(), "note": x} for x, n in ranks.items()]}
+    orders.modify("k", lambda order: order.model_copy(update={"is_paid": True}))
+    found = [(line["name"].lower(), line["note"]) for line in plain["k"]["lines"]]
+    assert found == [(note, note) for note in notes]
 
 
 def test_entries_that_a_validator_removes_from_a_dict_stay_removed(store, codec):
