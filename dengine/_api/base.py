@@ -30,9 +30,7 @@ class DatabaseBase(LeaseBackend):
 
     # A store has at most one renewer. It is kept in a dict, because `setdefault` is atomic.
     _renewers: dict[None, dengine._api.leases.threads.Renewer]
-    # While a view's `update` reads an iterable, this maps the function that writes the collected
-    # pairs to the process and thread of that call. Each call of the store runs `_write_deferred`
-    # first.
+    # This is DEFERRED of _model/deferred.py. Each call runs `_write_deferred` if it has entries.
     _deferred: dict[Callable[[], None], tuple[int, int]]
 
     if TYPE_CHECKING:  # supplied by Database

@@ -12,6 +12,7 @@ from dengine._api.docstrings import copy_docstrings
 from dengine._api.interfaces import Batch, Watch
 from dengine._api.ranges import NoSet
 from dengine._model.arguments import Fence, as_bytes
+from dengine._model.deferred import DEFERRED
 from dengine._model.types import (
     Bytes,
     Entry,
@@ -73,7 +74,7 @@ class Client(HttpBackend, Database):
         certificate: File | tuple[File, File] | None = None,
     ) -> None:
         self._renewers = {}
-        self._deferred = {}
+        self._deferred = DEFERRED
         super().__init__(endpoints, timeout, silence, token, ca, certificate)
 
     def __len__(self) -> int:

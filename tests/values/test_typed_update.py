@@ -1,7 +1,8 @@
 """`update` of a typed view writes in batches, with the outcome of one write for each pair."""
 
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
 from types import SimpleNamespace
 
 import pytest
@@ -49,6 +50,58 @@ def test_a_failure_that_the_iterable_catches_still_ends_the_update(store):
     with pytest.raises(errors.PartialWriteError, match="1 key was written"):
         view.update(pairs())
     assert dict(view.items()) == {"a": 1}
+
+
+def test_a_validator_may_use_the_store(store):
+    @dataclass
+    class Order:
+        customer: str
+
+        def __post_init__(self):
+            assert self.customer in store
+
+    store["ann"] = "1"
+    (view := store.typed("o/", Order)).update(zip("abc", [Order("ann")] * 3, strict=True))
+    assert list(view) == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize(
+    "kind",
+    ["store", *(pytest.param(each, marks=pytest.mark.long) for each in ("directory", "client"))],
+)
+def test_the_iterable_may_use_another_object(store, tmp_path, kind):
+    seen, view = [], store.typed("n/", int)
+    with ExitStack() as stack:
+        if kind == "store":
+            other = dengine.open(tmp_path / "other", strategy="MemFirst")
+        elif kind == "directory":
+            other = dengine.connect(tmp_path / "other")
+        else:
+            cluster = stack.enter_context(Cluster(tmp_path, 1))
+            other = dengine.Client(f"127.0.0.1:{cluster.nodes[1].http}")
+        stack.enter_context(other)
+        elsewhere = stack.enter_context(ThreadPoolExecutor(1))
+
+        def pairs():
+            yield "a", 1
+            other.get("a")
+            seen.append(elsewhere.submit(view.get, "a").result())
+
+        view.update(pairs())
+    assert seen == [1]
+
+
+@pytest.mark.parametrize("kind", [SystemExit, KeyboardInterrupt])
+@pytest.mark.parametrize("last", ["b", "b" * 5000], ids=["written", "refused"])
+def test_an_exit_of_the_iterable_keeps_its_pairs(store, kind, last):
+    def pairs():
+        yield from [("a", 1), (last, 2)]
+        raise kind
+
+    view = store.typed("n/", int)
+    with pytest.raises(kind):
+        view.update(pairs())
+    assert list(view) == (["a", "b"] if last == "b" else ["a"])
 
 
 def test_a_wrapper_without_private_methods_gets_one_write_for_each_pair(store):

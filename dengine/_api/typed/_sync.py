@@ -500,7 +500,7 @@ class Typed(TypedBase[T]):
     ) -> None:
         """Set keys as `dict.update` does, in batches. If a pair fails, those before it are written.
 
-        If the iterable uses the view or its store in this thread, the pairs that it has yielded are
+        If the iterable uses a blocking store in this thread, the pairs that it has yielded are
         written first. So it sees them, but makes the batches smaller.
 
         Once a pair is written, a rejected one raises PartialWriteError, and any other failure of
@@ -511,9 +511,11 @@ class Typed(TypedBase[T]):
         failure: Exception | None = None
 
         def write() -> None:
-            nonlocal pairs, size, failure
-            # The pairs are taken before the write, so that they are never written twice.
-            full, pairs, size = pairs, [], 0
+            nonlocal size, failure
+            # The pairs are taken before the write, so that they are never written twice. The list
+            # stays the same object, since a validator or a signal handler that uses the store runs
+            # this function while the loop below is about to append to it.
+            full, pairs[:], size = pairs[:], (), 0
             try:
                 self._write(full, progress)
             except Exception as error:
@@ -528,19 +530,26 @@ class Typed(TypedBase[T]):
             most = MAX_KEYS if may_collect else 1
             try:
                 for key, value in chain(pairs_of(other), more.items()):
+                    data = encode(key := self._key(key), value)
                     if failure is not None:
                         break
-                    key = self._key(key)
-                    pairs.append((key, data := encode(key, value)))
+                    pairs.append((key, data))
                     size += len(data)
                     if len(pairs) == most or size > UPDATE_BYTES:
                         write()
                 if failure is not None:
                     raise failure
-            except Exception as error:
-                pass_interrupt(error)
-                write()
+            except BaseException as error:
                 error.add_note("The pairs that came before this error may have been written.")
+                # The iterable may have taken its pairs out of a queue, so they are written even
+                # after an exit or an interrupt. A failure of that write must not cancel these.
+                try:
+                    write()
+                except Exception:
+                    pass_interrupt(error)
+                    if isinstance(error, Exception):
+                        raise
+                pass_interrupt(error)
                 raise
             finally:
                 # The error's traceback refers to this frame, which would make a reference cycle.

@@ -25,6 +25,7 @@ import time
 from dengine._core.base.interfaces import Status
 from dengine._core.calls.writes import txn_result
 from dengine._model.arguments import check_keys
+from dengine._model.deferred import DEFERRED
 from dengine._model.outcomes import conflict, failure, names_by_status
 from dengine._model.types import Entry
 from dengine._system.backend import PORTABLE
@@ -79,7 +80,7 @@ cdef class LocalStore(WriteCalls):
     """Base class of Store with its key-value calls on a single in-process node."""
 
     def __cinit__(self):
-        self._deferred = {}
+        self._deferred = DEFERRED
 
     def __init__(self, Driver driver not None):
         """Take over a started driver, and block until the whole log is applied."""

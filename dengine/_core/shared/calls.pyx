@@ -26,6 +26,7 @@ import time
 import dengine
 from dengine import _later as later
 from dengine._model.arguments import MAX_KEYS, check_keys
+from dengine._model.deferred import DEFERRED
 from dengine._model.outcomes import failure
 from dengine._model.types import Entry
 
@@ -53,7 +54,7 @@ cdef class SharedCalls(WriteCalls):
 
     def __cinit__(self):
         self._attachment = Pool()
-        self._deferred = {}
+        self._deferred = DEFERRED
 
     def _attach(self, Pool attachment not None, bint blocking, double timeout, policy):
         self._attachment = attachment
