@@ -1,82 +1,100 @@
 """Makes a used machine like a new one, which is what its own `load` gets at a start.
 
-The object itself stays, since the application and other machines refer to it. Its constructor is
-not called again, as it may take arguments. Instead, its attributes are copied before the first use.
+The constructor is not called again, as it may take arguments or open connections. Copies of the
+attributes would not do either: a closure, a view or a lookup table would still refer to the
+originals. So each object stays, and gets its first contents back.
+
+That is done for the machine, for standard containers, and for the objects of classes in the
+machine's modules. Any other object, and any global of those modules, may belong to the application.
 """
 
 from __future__ import annotations
 
-import weakref
-from collections.abc import Iterable
+import sys
+from collections import deque
+from collections.abc import Collection, Iterator
 from contextlib import suppress
-from copy import deepcopy
-from types import MemberDescriptorType, MethodType
+from itertools import chain
+from operator import is_
+from types import MemberDescriptorType
 from typing import Any
 
 from dengine._machines.base import Machine
-from dengine._model.interrupts import ignoring, pass_interrupt
+from dengine._model.interrupts import pass_interrupt
+from dengine._values.records import SCALARS
+
+CONTAINERS = (dict, list, set, deque, bytearray)
+
+
+class Contents:
+    """What one object holds directly."""
+
+    def __init__(self, holder: Any, modules: Collection[str]) -> None:
+        self.holder = holder
+        is_own = type(holder).__module__ in modules and not isinstance(holder, type)
+        # A subclass of the application may have given the methods of a container another meaning.
+        self.kind: Any = next(
+            each
+            for each in type(holder).__mro__
+            if each is object or (issubclass(each, CONTAINERS) and each.__module__ not in modules)
+        )
+        self.items = self.current_items()
+        self.attributes = vars(holder).copy() if is_own and hasattr(holder, "__dict__") else None
+        self.slots = dict(slots_of(holder)) if is_own else {}
+
+    def current_items(self) -> list[object]:
+        """Return the items of a container. Those of a dict are its keys and values in turn."""
+        if issubclass(self.kind, dict):
+            return [*chain.from_iterable(self.kind.items(self.holder))]
+        return [] if self.kind is object else [*self.kind.__iter__(self.holder)]
+
+    def members(self) -> Iterator[object]:
+        fixed = self.holder if type(self.holder) is tuple else ()
+        return chain(fixed, self.items, (self.attributes or {}).values(), self.slots.values())
+
+    def restore(self) -> None:
+        holder, kind, items = self.holder, self.kind, self.items
+        if self.attributes is not None:
+            vars(holder).update(self.attributes)
+            for name in vars(holder).keys() - self.attributes.keys():
+                del vars(holder)[name]
+        for slot, value in self.slots.items():
+            if value is not slot:
+                slot.__set__(holder, value)
+            else:
+                with suppress(AttributeError):
+                    slot.__delete__(holder)
+        if len(now := self.current_items()) == len(items) and all(map(is_, now, items)):
+            return
+        kind.clear(holder)
+        if issubclass(kind, dict):
+            for key, value in zip(items[::2], items[1::2], strict=True):
+                kind.__setitem__(holder, key, value)
+        else:
+            (kind.update if issubclass(kind, set) else kind.extend)(holder, items)
 
 
 class Original:
     """The contents of a machine before its first use."""
 
-    def __init__(self, machine: Machine, others: Iterable[Machine]) -> None:
-        self.is_used = False
-        # This holds what the application has assigned later on, as name -> id of the value.
-        self.assigned: dict[str, int] = {}
-        # The copy refers to a stand-in, because it must not keep the machine alive.
-        self.stand_in = object()
-        self.others = [weakref.ref(each) for each in others if each is not machine]
-        slots = {}
-        for slot in slots_of(machine):
-            with suppress(AttributeError):  # the slot is empty
-                slots[slot] = slot.__get__(machine)
-        items = [kind(machine) for kind in (dict, list, set) if isinstance(machine, kind)]  # type: ignore[call-overload]
-        self.contents = self.copied(
-            [vars(machine), slots, dict(enumerate(items))], machine, self.stand_in
-        )
-
-    def restore(self, machine: Machine) -> None:
-        attributes, slots, items = self.copied(self.contents, self.stand_in, machine)
-        attributes |= {k: v for k, v in vars(machine).items() if self.assigned.get(k) == id(v)}
-        vars(machine).clear()
-        vars(machine).update(attributes)
-        for slot in slots_of(machine):
-            if slot in slots:
-                slot.__set__(machine, slots[slot])
-            else:
-                with suppress(AttributeError):
-                    slot.__delete__(machine)
-        for each in items.values():
-            # The container is cleared first, because initializing a dict does not clear it.
-            type(each).clear(machine)
-            type(each).__init__(machine, each)
-
-    def copied(self, parts: list[dict[Any, Any]], old: object, new: object) -> list[dict[Any, Any]]:
-        """Copy the values, with `new` in place of `old`. Keep any that cannot be, like a lock."""
-        memo: dict[int, object] = {id(other()): other() for other in self.others}
-        memo |= {id(v): v for part in parts for v in part.values() if is_reference(v, old)}
-        memo[id(old)] = new
-
-        def copy(value: object) -> object:
-            with ignoring(Exception):
-                # Each attempt gets its own memo, since a failure leaves incomplete copies in it.
-                attempt = memo.copy()
-                value = deepcopy(value, attempt)
-                memo.update(attempt)
-            return value
-
-        return [{key: copy(value) for key, value in part.items()} for part in parts]
-
-
-class Assignments:
-    """Notices what the application assigns to a machine between commands, which is not state."""
-
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
+        self.is_used = False
         self.seen = vars(machine).copy()  # the runner renews this after its own work
+        own = [each for each in type(machine).__mro__ if each not in (Machine, object)]
+        modules = {each.__module__ for each in own if issubclass(each, Machine)}
+        scopes = [*own, *filter(None, map(sys.modules.get, modules))]
+        skipped = {id(value) for scope in scopes for value in vars(scope).values()}
+        self.contents = [Contents(machine, modules)]
+        for each in self.contents:
+            for member in each.members():
+                if type(member) in SCALARS or id(member) in skipped or isinstance(member, Machine):
+                    continue
+                skipped.add(id(member))
+                self.contents.append(Contents(member, modules))
 
-    def note(self) -> None:
+    def note_assignments(self) -> None:
+        """Keep what the application has assigned between commands, which is not state."""
         attributes, seen = vars(self.machine), self.seen
         try:
             if attributes == seen:  # this is quick, since it compares identities first
@@ -84,38 +102,27 @@ class Assignments:
         except Exception as error:
             # Comparing can raise, for example with arrays.
             pass_interrupt(error)
-        originals[id(self.machine)].assigned |= {
-            name: id(value)
-            for name, value in attributes.copy().items()
-            if name not in seen or seen[name] is not value
-        }
+        first = self.contents[0].attributes
+        assert first is not None
+        for name, value in attributes.copy().items():
+            if name not in seen or seen[name] is not value:
+                first[name] = value
+
+    def load(self, data: bytes) -> None:
+        """Call the machine's `load` as at a start."""
+        if self.is_used:
+            for each in self.contents:
+                each.restore()
+        self.is_used = True
+        self.machine.load(data)
 
 
-originals: dict[int, Original] = {}  # keyed by id(), as machines need not be hashable
-
-
-def keep_original(machine: Machine, others: Iterable[Machine]) -> None:
-    """Call this before the first `load`."""
-    if id(machine) not in originals:
-        originals[id(machine)] = Original(machine, others)
-        weakref.finalize(machine, originals.pop, id(machine)).atexit = False
-
-
-def load_anew(machine: Machine, data: bytes) -> None:
-    """Call the machine's `load` as at a start."""
-    if (original := originals.get(id(machine))) is not None:
-        if original.is_used:
-            original.restore(machine)
-        original.is_used = True
-    machine.load(data)
-
-
-def slots_of(machine: Machine) -> list[MemberDescriptorType]:
-    bases = (vars(base) for base in type(machine).__mro__ if "__slots__" in vars(base))
-    return [each for base in bases for each in base.values() if type(each) is MemberDescriptorType]
-
-
-def is_reference(value: object, machine: object) -> bool:
-    """Return whether a copy would not do: for a sentinel, a machine, or another object's method."""
-    is_callback = isinstance(value, MethodType) and value.__self__ is not machine
-    return is_callback or type(value) is object or isinstance(value, Machine)
+def slots_of(holder: object) -> Iterator[tuple[MemberDescriptorType, object]]:
+    """Yield each slot with its value, or with itself if it is empty."""
+    for base in type(holder).__mro__:
+        for slot in vars(base).values() if "__slots__" in vars(base) else ():
+            if type(slot) is MemberDescriptorType:
+                try:
+                    yield slot, slot.__get__(holder)
+                except AttributeError:
+                    yield slot, slot

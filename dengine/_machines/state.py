@@ -25,7 +25,7 @@ from dengine._digest import blake2b
 from dengine._machines import digests, serialization
 from dengine._machines.base import Machine, attachment, methods
 from dengine._machines.command_results import Entry, ResultCache, Typed, describe
-from dengine._machines.initial import Assignments, keep_original, load_anew
+from dengine._machines.initial import Original
 from dengine._machines.method import DECODER, ENCODER, Method
 from dengine._machines.saving import QUICK_BYTES, Saver
 from dengine._machines.shapes import lacking
@@ -76,8 +76,8 @@ def deterministic(method: F) -> F:
         if self.context.running:
             return method(self, *args)
         callers = decimal.getcontext()
-        for each in self.assignments:
-            each.note()
+        for each in self.originals.values():
+            each.note_assignments()
         try:
             self.context.running = True
             decimal.setcontext(self.decimal_context)
@@ -85,7 +85,7 @@ def deterministic(method: F) -> F:
             self.keep_decimal_context()
             return result
         finally:
-            for each in self.assignments:
+            for each in self.originals.values():
                 each.seen = vars(each.machine).copy()
             self.context.running = False
             decimal.setcontext(callers)
@@ -149,12 +149,13 @@ class MachineSet:
             for name, machine in machines.items()
             if type(machine).save is Machine.save
         }
-        self.assignments: list[Assignments] = []
+        # The default `load` replaces all attributes, so only a custom one needs the original.
+        self.originals = {
+            name: Original(machine)
+            for name, machine in machines.items()
+            if type(machine).load is not Machine.load
+        }
         for machine in machines.values():
-            # The default `load` replaces all attributes, so only a custom one needs the original.
-            if type(machine).load is not Machine.load:
-                keep_original(machine, machines.values())
-                self.assignments.append(Assignments(machine))
             attachment(machine).context = self.context
         self.node = 0  # this node's ID
         self.peers: Callable[[], list[int]] = list  # returns the other members' IDs
@@ -427,7 +428,8 @@ class MachineSet:
         """Return the keys of the initial values that stand in for something that was not saved."""
         token = serialization.reading.set(found := serialization.Reading(defaults))
         try:
-            load_anew(self.machines[name], self.initial[name] if data is None else data)
+            target = self.originals.get(name) or self.machines[name]
+            target.load(self.initial[name] if data is None else data)
         except (Exception, SystemExit) as error:
             pass_interrupt(error)
             raise FormatError(
@@ -569,7 +571,12 @@ def reset(machine: Machine, name: str) -> bytes:
             "first, or create a separate object"
         )
     if known.context is not None:
-        load_anew(machine, known.initial)
+        machine.load(known.initial)
+        if type(machine).load is not Machine.load and machine.save() != known.initial:
+            raise ConfigError(
+                f"the machine {name} has been used, and its `load` does not return it to its "
+                "initial state; create a new object"
+            )
     return known.initial
 
 

@@ -4,10 +4,13 @@ import gc
 import json
 import threading
 import weakref
+from collections import Counter, OrderedDict, defaultdict, deque
+from types import MappingProxyType
 
 import pytest
 
 import dengine
+from dengine.errors import ConfigError
 from tests.contract.blocking import Blocking, loop_in_thread
 
 
@@ -70,16 +73,88 @@ def place(db, *items):
     return orders.placed()
 
 
-@pytest.mark.parametrize("kind", [Orders, InSlot, InItself, Lazy])
-def test_undo_and_second_use_of_the_object_add_nothing(tmp_path, kind):
+class Shelf:
+    def __init__(self, items):
+        self.items, self.lock, self.count = items, threading.Lock(), 0
+
+
+class InHelper(Orders):
+    items = property(lambda self: self.shelves[0].items)
+
+    def __init__(self):
+        self.shelves = (Shelf([]),)
+
+
+@pytest.mark.parametrize("kind", [Orders, InSlot, InItself, Lazy, InHelper])
+def test_undo_adds_nothing_and_a_second_use_of_the_object_is_refused(tmp_path, kind):
     machines = {"orders": kind()}
     with dengine.open(tmp_path, machines=machines) as store:
         assert place(store, "tea", "", "cup", "") == ["tea", "cup"]
+    with pytest.raises(ConfigError, match="create a new object"):
+        dengine.open(tmp_path, machines=machines)
     with (
         loop_in_thread() as loop,
-        Blocking(dengine.Engine.open(tmp_path, machines=machines), loop) as engine,
+        Blocking(dengine.Engine.open(tmp_path, machines={"orders": kind()}), loop) as engine,
     ):
         assert place(engine, "", "pot", "") == ["tea", "cup", "pot"]
+
+
+BASIC = Shelf([])
+SHARED = []
+
+
+class Linked(Orders):
+    """Its attributes refer to each other, and to globals."""
+
+    def __init__(self):
+        self.items = items = []
+        self.shelf, self.plan, self.shared = Shelf(items), BASIC, SHARED
+        self.push, self.count = items.append, lambda: len(items)
+        self.index = defaultdict(list)
+        self.view = MappingProxyType(self.index)
+        self.others = [Counter(a=1), OrderedDict(a=1), deque([1], 5), {1}, bytearray(b"a")]
+
+    def load(self, data):
+        self.items.clear()
+        for item in json.loads(data):
+            self.add(item)
+
+    def add(self, item):
+        self.push(item)
+        self.index[item].append(self.count())
+        self.shelf.count += 1
+        counter, ordered, queue, numbers, text = self.others
+        counter["a"] += 1
+        ordered[item] = 1
+        queue.append(item)
+        numbers.add(item)
+        text += item.encode()
+
+    @dengine.command
+    def place(self, item: str) -> None:
+        self.add(item)
+        if not item:
+            raise dengine.Refused("no item")
+
+
+def test_undo_keeps_the_links_between_attributes(tmp_path, request):
+    machine, expected = Linked(), Linked()
+    expected.load(b'["tea", "cup"]')
+    with dengine.open(tmp_path, machines={"orders": machine}) as store:
+        SHARED.append("of the application")
+        request.addfinalizer(SHARED.clear)
+        assert place(store, "tea", "", "cup", "") == ["tea", "cup"]
+    assert (machine.shelf.items, machine.shelf.count) == (["tea", "cup"], 2)
+    assert machine.view == {"tea": [1], "cup": [2]}
+    assert machine.others == expected.others
+    assert (machine.plan, machine.shared) == (BASIC, ["of the application"])
+
+
+def test_an_object_whose_load_replaces_its_state_can_be_used_again(tmp_path):
+    machines = {"orders": Linked()}
+    for item, expected in ("tea", ["tea"]), ("cup", ["tea", "cup"]):
+        with dengine.open(tmp_path, machines=machines) as store:
+            assert place(store, "", item) == expected
 
 
 def test_undo_keeps_what_the_application_has_assigned(tmp_path):
