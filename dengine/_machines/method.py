@@ -164,7 +164,8 @@ class Method:
         self.fields |= {name for each in self.models for name in each.model_fields}
         positions = map(str, range(len(declared)))
         # The shape is announced to the other nodes.
-        self.shape = sorted({*positions, *self.fields, *shapes.class_fields(types)})
+        parts = shapes.class_fields(types) | shapes.allowed_values(types)
+        self.shape = sorted({*positions, *self.fields, *parts})
         self.is_strict = any(map(shapes.rejects_unknown_fields, types))
         self.has_model_defaults = any(
             not field.is_required() for each in self.models for field in each.model_fields.values()
@@ -273,6 +274,8 @@ class Method:
         New fields are still logged unless those programs would reject them, as defaults can change.
         """
         known = [value for position, value in enumerate(decoded) if str(position) not in unknown]
+        if shapes.has_unknown_value(known, unknown):
+            raise ValueError("not all nodes run a program that has this enum or Literal value yet")
         data = DECODER.decode(complete := self.round_trip(known)[0])
         shapes.remove_class_fields(Part(data, tuple(known), hints=[self.kinds]), unknown)
         reduced = ENCODER.encode(shapes.stripped(data, unknown))

@@ -3,15 +3,27 @@
 A command's *shape* lists argument positions, field names, and since release 0.9, CLASS::FIELD.
 Names alone would miss a new field that has the name of one in another class. A class that only one
 of two shapes has may have been renamed, so it is compared with the classes that only the other has.
+
+Since release 0.11, it also lists the values of enums as CLASS::=VALUE, and those of all `Literal`
+types as Literal::=VALUE. A program that lacks one could not decode it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from typing import Any, get_origin
+from enum import Enum, Flag
+from typing import Any, Literal, get_args, get_origin
 
 from dengine._values.differences import Part, hints_of, paired
-from dengine._values.records import SCALARS, field_names, field_types, is_model, keys_of
+from dengine._values.records import (
+    SCALARS,
+    field_names,
+    field_types,
+    is_model,
+    keys_of,
+    members,
+    within,
+)
 
 SEPARATOR = "::"
 
@@ -24,6 +36,37 @@ def class_fields(kinds: Iterable[object]) -> set[str]:
         if isinstance(kind, type) and (keys := encoded_keys(kind)) is not None
         for key in ("", *keys)
     }
+
+
+def allowed_values(kinds: Iterable[object]) -> set[str]:
+    """Return the parts of a shape for those of the types that allow only certain values."""
+    found: set[str] = set()
+    for kind in kinds:
+        if get_origin(kind) is Literal:
+            found.update(["Literal" + SEPARATOR], *map(value_parts, get_args(kind)))
+        elif isinstance(kind, type) and issubclass(kind, Enum):
+            found.update([part_for(kind, "")], *map(value_parts, kind.__members__.values()))
+    return found
+
+
+def value_parts(value: object) -> list[str]:
+    """Return the parts that a program may need in its shape to decode this value."""
+    if isinstance(value, Enum):
+        named = [*value] if isinstance(value, Flag) else [value]
+        return [part_for(type(value), f"={each.value!a}") for each in named]
+    return [f"Literal{SEPARATOR}={value!a}"] if type(value) in SCALARS else []
+
+
+def has_unknown_value(arguments: object, unknown: Collection[str]) -> bool:
+    """Return whether the arguments have a value that is among the `unknown` parts of a shape."""
+    if not any(f"{SEPARATOR}=" in part for part in unknown):
+        return False
+    for holder in within(arguments):
+        inner = members(holder) or {}
+        for value in (*inner.values(), *(inner if isinstance(holder, Mapping) else ())):
+            if any(part in unknown for part in value_parts(value)):
+                return True
+    return False
 
 
 def part_for(kind: type, key: object) -> str:
