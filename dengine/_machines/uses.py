@@ -9,6 +9,9 @@ Those names are compared between releases (see edits.py), and must not change:
 
     NAME          a global, or what making an instance of that class runs
     CLASS.NAME    a member or a field of a class; CLASS.NAME= is the field's default
+    CLASS.NAME<   whether that class overrides a member of its bases
+    CLASS<>       the names of its operators, such as __lt__, which Python calls if they exist
+    NAME[]        all members of an enum, fields of a record or entries of a registry, in order
     CLASS(2)      the fields that take the first 2 positional arguments
     self.NAME     a member of the machine's class or of its bases
     @             the command's decorators
@@ -17,6 +20,7 @@ Those names are compared between releases (see edits.py), and must not change:
 from __future__ import annotations
 
 import ast
+import builtins
 import inspect
 import weakref
 from collections import defaultdict
@@ -37,6 +41,10 @@ CONSTRUCTION |= {"model_post_init", "model_config", "Config", "_missing_"}
 # These only repeat what the fields declare.
 DECLARATIONS = {"__slots__", "__match_args__", "__doc__"}
 RECORDS = {"BaseModel", "NamedTuple", "SQLModel", "Struct", "dataclass", "define", "frozen"}
+# These look at every field of a record, and those at every entry of a dict.
+DUMPS = {"asdict", "astuple", "fields", "vars", "to_builtins", "model_dump", "model_dump_json"}
+DUMPS |= {"_asdict", "__dict__", "model_fields"}
+LISTINGS = {"items", "keys", "values", "__members__"}
 SELF = "self"
 
 
@@ -92,6 +100,9 @@ class Program:
     def __init__(self, kind: type) -> None:
         self.globals: dict[tuple[str, str], list[Definition]] = defaultdict(list)  # by module, name
         self.classes: dict[tuple[str, str], list[Class]] = defaultdict(list)
+        # These are the names that decorators have registered in a global, by module and global.
+        self.registered: dict[tuple[str, str], list[str]] = defaultdict(list)
+        self.keyed: set[tuple[str, str]] = set()  # the globals that are written as a dict
         self.machine: list[Class] = []
         self.order: dict[Definition, int] = {}
         self.marks = {*MARKS}
@@ -142,12 +153,15 @@ class Program:
             elif not isinstance(node, ast.AnnAssign) or node.value:
                 for name in sorted(bound if isinstance(node, FUNCTIONS) else bound | modified):
                     self.globals[module, name].append(self.define(name, module, statement))
+                    if isinstance(getattr(node, "value", None), ast.Dict):
+                        self.keyed.add((module, name))
             # A decorator may register the definition in a global that it modifies.
             if isinstance(node, (*FUNCTIONS, ast.ClassDef)):
                 for name in modified:
                     link = self.add(f"{name}[{node.name}]", module, None)
                     link.mentions.append(Mention(Kind.GLOBAL, node.name))
                     self.globals[module, name].append(link)
+                    self.registered[module, name].append(node.name)
 
     def patched_by(self, module: str, node: ast.stmt) -> tuple[Class, str] | None:
         """Return the class and the member of a statement such as `Account.RATE = 5`."""
@@ -294,6 +308,7 @@ class Program:
     def meanings(self, mention: Mention, user: Definition) -> Iterator[Definition]:
         """Yield the definitions that a mention may refer to."""
         kind, name = mention.kind, mention.name
+        yield from self.additions(mention, user.module)
         if kind in (Kind.GLOBAL, Kind.TYPE, Kind.PART, Kind.CALL):
             yield from self.global_meanings(mention, user)
         elif kind is Kind.SELF:
@@ -309,6 +324,43 @@ class Program:
                 found = members(self.machine, name)
                 yield from (each for each in found if may_be_marked or not each.is_marked)
             yield from (each for owner in self.held.get(name, ()) for each in owner.operators)
+
+    def additions(self, mention: Mention, module: str) -> Iterator[Definition]:
+        """Yield what changes if something is added that the mention would then mean too.
+
+        An addition is otherwise no edit, since only the names that both programs have count.
+        """
+        kind, name = mention.kind, mention.name
+        is_whole = kind is Kind.GLOBAL or (kind is Kind.PART and mention.detail in LISTINGS)
+        if is_whole:
+            if name in vars(builtins) and not self.is_defined(module, name):
+                yield from self.summary(name, "", None)  # the module may come to define it
+            # A dict is mostly used by key, and then a new entry changes no other.
+            is_listed = kind is Kind.PART or (module, name) not in self.keyed
+            if is_listed and (module, name) in self.registered:
+                yield from self.summary(f"{name}[]", module, self.registered[module, name])
+            for each in self.classes_named(module, name):
+                yield from self.fields_of(each) if each.is_enum else ()
+        if kind in (Kind.GLOBAL, Kind.TYPE):
+            for each in self.classes_named(module, name):
+                if each.name != SELF:
+                    operators = sorted({one.name for one in each.operators})
+                    yield from self.summary(f"{each.name}<>", each.module, operators)
+        if kind in (Kind.GLOBAL, Kind.VARIABLE, Kind.ATTRIBUTE) and name in DUMPS:
+            for each in self.live:
+                yield from self.fields_of(each) if each.is_record else ()
+        if kind in (Kind.VARIABLE, Kind.ATTRIBUTE):
+            for each in self.live:
+                bases = self.classes_named(each.module, each.name)
+                if any(name in base.members for base in bases if base is not each):
+                    overrides = name in each.members
+                    yield from self.summary(f"{each.name}.{name}<", each.module, overrides)
+
+    def is_defined(self, module: str, name: str) -> bool:
+        return (module, name) in self.globals or (module, name) in self.classes
+
+    def fields_of(self, owner: Class) -> list[Definition]:
+        return self.summary(f"{owner.name}[]", owner.module, [each.name for each in owner.fields])
 
     def global_meanings(self, mention: Mention, user: Definition) -> Iterator[Definition]:
         kind, name = mention.kind, mention.name
@@ -327,16 +379,17 @@ class Program:
         elif kind is Kind.CALL:
             fields = [each.name for owner in reversed(classes) for each in owner.fields]
             if order := [each.rpartition(".")[2] for each in fields[: int(mention.detail)]]:
-                yield from self.positions(f"{name}({mention.detail})", user.module, order)
+                yield from self.summary(f"{name}({mention.detail})", user.module, order)
         else:
             for each in (owner for owner in classes if owner.name != SELF):
                 yield from (*each.construction, *each.fields, *each.operators)
                 # Decoding needs no defaults, because the log has a value for every field.
                 yield from each.defaults if kind is Kind.GLOBAL else ()
 
-    def positions(self, name: str, module: str, order: list[str]) -> list[Definition]:
+    def summary(self, name: str, module: str, code: object) -> list[Definition]:
+        """Return a definition that stands for no statement, and make it on its first use."""
         if (module, name) not in self.globals:
-            self.globals[module, name].append(self.add(name, module, order))
+            self.globals[module, name].append(self.add(name, module, code))
         return self.globals[module, name]
 
     def classes_named(self, module: str, name: str) -> list[Class]:

@@ -120,7 +120,12 @@ class Versions:
         """Return the names of what a command uses, and an announced program has in another form."""
         announced = uses_in(self.known.values(), key)
         names = {name for each in announced for name in self.code[key].differences(each)}
-        return sorted({"a decorator" if name == "@" else name.rstrip("=") for name in names})
+        return sorted(
+            {
+                "a decorator" if name == "@" else name.rstrip("=<>").removesuffix("[]")
+                for name in names
+            }
+        )
 
     def has_hash(self, announcement: Announcement, key: str) -> bool:
         """Return whether a program has our initial value. The hash of 0.10 depends on Python."""

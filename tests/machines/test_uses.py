@@ -8,7 +8,7 @@ import pytest
 import dengine
 from dengine._machines import versions
 from dengine._machines.state import MachineSet
-from dengine.errors import FormatError
+from dengine.errors import FormatError, RequestError
 from tests.campaigns.rollouts.changes import Release
 from tests.campaigns.rollouts.nodes import instances, own_modules
 from tests.machines.programs import as_if_killed
@@ -220,8 +220,81 @@ def test_other_edit_is_none(program, name):
     assert edited_commands(old, new) == edited_commands(new, old) == {}
 
 
+# Each has definitions, an expression that uses them, and what is added at #.
+ENUM = "class Kind(enum.Enum):\n    A = 1\n    #"
+RECORD = "@dataclasses.dataclass\nclass Box:\n    size: int\n    #"
+BASE = "class Base:\n    RATE = 1\n    def fee(self): return self.RATE\n"
+DERIVED = BASE + "class Gold(Base):\n    pass\n    #"
+RULE = "RULES = {}\ndef rule(f):\n    RULES[f.__name__] = f\n@rule\ndef a(): pass\n#"
+LISTED = RULE.replace("{}", "[]").replace("[f.__name__] = f", ".append(f)")
+ADDITIONS = {
+    "member of an iterated enum": (ENUM, "[each for each in Kind]", "B = 2", True),
+    "member of a listed enum": (ENUM, "Kind.__members__", "B = 2", True),
+    "member of an enum": (ENUM, "Kind.A", "B = 2", False),
+    "operator": (RECORD, "bool(Box(1))", "def __bool__(self): return False", True),
+    "field of a dumped record": (RECORD, "dataclasses.asdict(Box(1))", "more: int = 0", True),
+    "field": (RECORD, "Box(1).size", "more: int = 0", False),
+    "override of a constant": (DERIVED, "Gold().fee()", "RATE = 2", True),
+    "override of a method": (DERIVED, "Gold().fee()", "def fee(self): return 0", True),
+    "method of a subclass": (DERIVED, "Gold().fee()", "def name(self): return 0", False),
+    "function that hides a builtin": ("#", "round(0.5)", "def round(x): return 1", True),
+    "entry of a list": (LISTED, "[f() for f in RULES]", "@rule\ndef b(): pass", True),
+    "entry of an iterated dict": (RULE, "[*RULES.values()]", "@rule\ndef b(): pass", True),
+    "entry of a dict": (RULE, "RULES['a']()", "@rule\ndef b(): pass", False),
+}
+
+
+@pytest.mark.parametrize("name", ADDITIONS)
+def test_an_addition_is_an_edit_if_a_command_would_use_it(program, name):
+    definitions, expression, addition, is_edit = ADDITIONS[name]
+    release = Release(
+        f"import dataclasses, enum, dengine\n{definitions}\nclass Seats(dengine.Machine):\n"
+        f"    @dengine.command\n    def pay(self) -> None:\n        self.last = {expression}\n"
+    )
+    old, new = program(release), program(release.edited(("#", addition)))
+    assert bool(edited_commands(old, new)) == bool(edited_commands(new, old)) == is_edit
+
+
+VALUES = Release("""
+import dataclasses, enum, typing, dengine
+
+class Kind(enum.Enum):
+    CASH = 1
+
+class Right(enum.Flag):
+    READ = 1
+
+@dataclasses.dataclass
+class Payment:
+    kinds: dict[Kind, int]
+    rights: Right | None = None
+    way: typing.Literal["post"] = "post"
+
+class Seats(dengine.Machine):
+    @dengine.command
+    def pay(self, payments: list[Payment]) -> None:
+        pass
+""")
+
+
+@pytest.mark.parametrize("new", [{"kinds": {2: 1}}, {"rights": 3}, {"way": "mail"}])
+def test_a_new_value_is_rejected_until_every_member_has_it(program, new):
+    additions = ("CASH = 1", "CASH = 1\n    CARD = 2"), ("READ = 1", "READ = 1\n    WRITE = 2")
+    own = program(VALUES.edited(*additions, ('["post"]', '["post", "mail"]')))
+    previous, old = program(VALUES), {"kinds": {1: 2}, "rights": 1}
+
+    def encode(payment, peer):
+        own.known[2] = peer.announcement()
+        own.agree(1, [1, 2])
+        return own.methods["seats"]["pay"].encode([[payment]], {}, own.unknown[b"seats.pay/1"])
+
+    assert encode(old | new, own) != encode(old, own) == encode(old, previous)
+    with pytest.raises(RequestError, match="not all nodes run a program that has this enum"):
+        encode(old | new, previous)
+
+
 def test_what_a_command_uses_has_the_same_hashes_in_every_release_and_version_of_python(program):
-    assert f"{program(BANK).code['seats.pay/1'].everything:x}" == "8bdf7802f4fe33c7"
+    assert f"{program(BANK).code['seats.pay/1'].everything:x}" == "8bdf780261d38616"
 
 
 def test_declarations_cover_their_edits_in_both_directions_and_outlast_additions(program):
