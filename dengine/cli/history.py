@@ -94,7 +94,7 @@ class Lines:
 
     def of(self, changes: list[Any]) -> bytes:
         lines = []
-        for revision, key, old, new, _, _ in changes:
+        for revision, key, old, new, _, _, _ in changes:
             if key is None or revision > self.until or (self.key and key != self.key):
                 continue
             if revision > self.time_until:
@@ -143,6 +143,7 @@ def compact(yes: bool, directory: str | None, health: str, timeout: float) -> No
             dengine.store._past.require_release(store)
             store._call("compact", timeout=timeout, retry="never")
         click.echo(f"{directory} has dropped its past")
+    failures = []
     for url in urls:
         try:
             with (
@@ -150,7 +151,10 @@ def compact(yes: bool, directory: str | None, health: str, timeout: float) -> No
                 open_response(f"{url}/admin/compact", timeout, "POST") as response,
             ):
                 click.echo(f"node {json.load(response)['node_id']} has dropped its past")
-        except errors.OutcomeUnknownError as error:
-            raise errors.UnavailableError(
-                f"{errors.without_advice(error)}; retry, with a longer --timeout if it was slow"
-            ) from None
+        except errors.UnavailableError as error:
+            failures.append(errors.without_advice(error))
+    if failures:
+        raise errors.UnavailableError(
+            f"{len(failures)} of {len(urls)} nodes may still have their past: "
+            f"{'; '.join(failures)}; run the command again, with a longer --timeout if it was slow"
+        )

@@ -86,9 +86,10 @@ class Plan:
         """Take the changes of a replay; see `Replay.observe`."""
         kept: list[tuple[int, bytes | None, bytes | int | None]] = []
         since, until = self.since, self.until
-        for revision, key, old, new, old_revision, had_lease in changes:
+        for revision, key, old, new, old_revision, had_lease, has_expired in changes:
             if revision > until:
-                if new is None and old_revision > since:
+                # If a TTL from the interval has run out, that is still the effect of the mistake.
+                if new is None and old_revision > (until if has_expired else since):
                     self.deleted_later.add(key)
             elif key is None:
                 self.has_others = True

@@ -13,6 +13,7 @@ from dengine.cli import undo as command
 from examples.ledger import Ledger
 from tests.cli.invoke import dengine as cli
 from tests.past.harness import changes, write_many
+from tests.support.cluster import eventually
 from tests.support.processes import WAIT_S, child
 
 
@@ -169,6 +170,19 @@ def test_locks_and_keys_that_had_a_lease_are_left(db, undo):
     assert not db.item("a/touched").lease
 
 
+def test_a_key_that_expires_by_the_mistake_is_restored(db, undo):
+    db.update({"a/expired": "good", "a/deleted": "good", "a/given": "good"})
+    since = db.revision
+    db.put("a/given", "bad")
+    db.put("a/deleted", "bad", ttl=600)
+    until = db.put("a/expired", "bad", ttl=0.05)
+    del db["a/deleted"]
+    db.put("a/given", "later", ttl=0.05)
+    eventually("both keys expire", lambda: not db, WAIT_S)
+    assert undo(since, until, "a/", "--yes", status=7).stdout.split() == ["a/deleted", "a/given"]
+    assert dict(db) == {b"a/expired": b"good"}
+
+
 def test_it_counts_what_it_undoes_only_in_part(db, undo):
     db.update({"a/1": "whole", "a/2": "whole"})
     db.update({"a/3": "part", "index/3": "part"})
@@ -196,6 +210,15 @@ def test_it_says_that_a_state_machine_ran(tmp_path, undo):
         assert "1  commands of state machines" in undo(since, None, "a/", "--yes").stderr
         assert dict(store.items("a/")) == GOOD
         assert ledger.balance("cash") == 6
+
+
+def test_a_snapshot_does_not_hide_the_commands_before_it(tmp_path, undo):
+    with dengine.open(tmp_path / "db", shared=True, machines={"ledger": Ledger}) as store:
+        since = store.put("a/key", "good")
+        store.machine("ledger", Ledger).pay_in("cash", 5)
+        store.snapshot()
+        store.put("a/key", "bad")
+        assert "1  commands of state machines" in undo(since, None, "a/", "--yes").stderr
 
 
 def test_large_values_and_keys_that_are_not_text(db, undo):

@@ -14,8 +14,8 @@ from libc.string cimport memcmp, memcpy
 from dengine._core.base.fields cimport padded
 from dengine._core.base.interfaces cimport PAGE, RECORD_HEADER, Io, Item, unlikely
 from dengine._core.base.kernel cimport kernel
-from dengine._core.disk.record cimport (ENTRY_CONFIG, ENTRY_NOOP, RECORD_CRC, RECORD_OK,
-                                        RECORD_SHORT, Record, record_check)
+from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, RECORD_CRC,
+                                        RECORD_OK, RECORD_SHORT, Record, record_check)
 from dengine._core.disk.segments cimport chain_start
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
@@ -61,6 +61,7 @@ cdef class Replay(Observer):
     cdef size_t changes_size
     # The latest revisions that changed a key inside and outside of `prefixes`.
     cdef uint64_t inside, outside
+    cdef bint is_expiry                 # the current entry is no command, so keys can only expire
 
     def __init__(self, uint64_t cluster):
         """Begin with the empty store at the start of a cluster's log."""
@@ -85,6 +86,10 @@ cdef class Replay(Observer):
     @property
     def revision(self) -> int:
         return self.core.kv.revision
+
+    @property
+    def has_machines(self) -> bool:
+        return self.core.state.machine_log.count != 0
 
     def pin(self):
         return self.core.kv.pin()
@@ -118,8 +123,8 @@ cdef class Replay(Observer):
         """Pass the changes after revision `since` of the keys with these prefixes to a function.
 
         It gets lists of (revision, key, old value, new value, old mod_revision, whether the old
-        value had a lease), where a missing value is None. A revision that has also changed other
-        keys has one more change, whose key is None.
+        value had a lease, whether it has expired), where a missing value is None. A revision that
+        has also changed other keys has one more change, whose key is None.
         """
         self.prefixes = prefixes
         self.since = since
@@ -172,6 +177,7 @@ cdef class Replay(Observer):
         cdef const char *payload = <const char *>r + RECORD_HEADER
         cdef uint64_t revision = core.kv.revision, commands = core.state.machine_log.count
         cdef Command c
+        self.is_expiry = r.kind != ENTRY_COMMAND
         core.state.apply(<const char *>r, core.results)
         core.log.last, core.log.last_term, core.log.last_crc = r.index, r.term, r.crc
         if unlikely(r.kind == ENTRY_CONFIG):
@@ -200,13 +206,14 @@ cdef class Replay(Observer):
                         before.data + key_size, before.value_size),
                     None if value_size < 0 else PyBytes_FromStringAndSize(value, value_size),
                     0 if before == NULL else before.mod_revision,
-                    before != NULL and before.lease != 0))
+                    before != NULL and before.lease != 0,
+                    self.is_expiry))
                 self.changes_size += (CHANGE_BYTES + key_size + max(value_size, 0)
                                       + (0 if before == NULL else before.value_size))
             else:
                 self.outside = revision
             if self.inside == self.outside and not was_mixed:
-                self.changes.append((revision, None, None, None, 0, False))
+                self.changes.append((revision, None, None, None, 0, False, False))
             if self.changes_size > REPORT_BYTES:    # one revision can delete gigabytes
                 self.report()
         except BaseException as error:
