@@ -90,7 +90,7 @@ def backup(
     by `dengine serve`. FILE appears only after the backup has been synced to disk and verified. If
     FILE is -, the backup is written to standard output and verified on restore.
 
-    With --at, it is an ordinary backup of the store as it was then.
+    With --at, it is an ordinary backup of the store as it was when that revision was made.
     """
     if directory is not None:
         if file is not None:
@@ -229,10 +229,13 @@ def write_chunks(chunks: Iterator[bytes], new: str) -> None:
 
 def store_at(source: str, at: Point, timeout: float) -> Store:
     store = dengine.cli.past.store_at(
-        at, source if os.path.isdir(source) else None, source, timeout
+        at, source if os.path.isdir(source) else None, source, timeout, with_machines=True
     )
     if not readonly.is_formed(store._driver):
-        raise errors.RequestError("the store had no data yet at that point; choose a later one")
+        raise errors.RequestError(
+            "no key had been written at that point, and the past has a point only for each change "
+            "of keys; choose a later one"
+        )
     return store
 
 

@@ -126,7 +126,9 @@ def require_same_cluster(past: Past, client: Client) -> None:
         )
 
 
-def store_at(point: Point, directory: str | None, health: str, timeout: float) -> ReadOnlyStore:
+def store_at(
+    point: Point, directory: str | None, health: str, timeout: float, *, with_machines: bool = False
+) -> ReadOnlyStore:
     """Return the store as it was at a point, and say which revision that is."""
     with opened(directory, health, timeout) as past:
         ctx = click.get_current_context()
@@ -136,6 +138,14 @@ def store_at(point: Point, directory: str | None, health: str, timeout: float) -
         found = past.resolve(point)
         print_error(f"reading {found}")
         with showing_progress(past):
+            is_time = not isinstance(point, int)
+            if with_machines and is_time and past.has_commands_at(found.revision):
+                raise errors.RequestError(
+                    f"state machines ran commands while the store had revision {found.revision}, "
+                    "and it is not known which of them came before that time: nothing was written; "
+                    f"use --at {found.revision} for their state when that revision was made, or "
+                    "restore an earlier backup"
+                )
             return dengine.store._readonly.ReadOnlyStore._in_past(
                 past, found.revision, directory or ""
             )

@@ -8,6 +8,7 @@ import dengine
 from dengine._security.ca import CertSpec, write_certificates
 from dengine._system import cgroups
 from dengine.errors import ConfigError, CorruptionError
+from examples.ledger import Ledger
 from tests.cli.invoke import dengine as cli
 from tests.past.harness import changes, endpoints_of, exported, health_of
 from tests.security.harness import create_token
@@ -53,6 +54,29 @@ def test_reads_at_a_point_change_nothing(path, tmp_path):
     assert files == {each: each.read_bytes() for each in path.rglob("*") if each.is_file()}
     cli("restore", tmp_path / "b", tmp_path / "restored", status=0)
     assert exported("--dir", tmp_path / "restored") == {b"a": b"one"}
+
+
+def test_a_backup_has_no_command_from_after_its_point(tmp_path):
+    with dengine.open(tmp_path / "db", machines={"ledger": Ledger()}) as db:
+        ledger = db.machine("ledger", Ledger)
+        ledger.pay_in("cash", 1)
+        good = db.put("key", "value")
+        ledger.pay_in("cash", 1000)
+        db.snapshot()
+    backup = "backup", tmp_path / "db", tmp_path / "backup"
+    refused = cli(*backup, "--at", "0s ago", status=1)
+    assert f"use --at {good} for their state" in refused.stderr
+    cli(*backup, "--at", good, status=0)
+    cli("restore", tmp_path / "backup", tmp_path / "restored", status=0)
+    with dengine.open(tmp_path / "restored", machines={"ledger": Ledger()}) as db:
+        assert db.machine("ledger", Ledger).balance("cash") == 1
+
+
+def test_a_backup_takes_a_time_after_the_last_command(tmp_path):
+    with dengine.open(tmp_path / "db", machines={"ledger": Ledger()}) as db:
+        db.machine("ledger", Ledger).pay_in("cash", 1)
+        db.put("key", "value")
+    cli("backup", tmp_path / "db", tmp_path / "backup", "--at", "0s ago", status=0)
 
 
 def test_watch_shows_previous_values(path):
@@ -172,3 +196,14 @@ def test_status_shows_the_reach_and_compact_drops_it(tmp_path):
         for node in cluster.nodes.values():
             for file in node.data.rglob("*"):
                 assert not file.is_file() or b"deleted secret" not in file.read_bytes(), file
+
+
+@pytest.mark.long
+def test_compact_goes_on_after_a_node_that_is_down(tmp_path):
+    with Cluster(tmp_path) as cluster:
+        cluster.kill(1)
+        cluster.wait_leader(other_than=[1])
+        said = cli("compact", "--yes", "--health", health_of(cluster), status=3)
+    assert said.stdout.count("dropped") == 2
+    assert "1 of 3 nodes may still have their past" in said.stderr
+    assert "nothing was changed" not in said.stderr

@@ -150,10 +150,23 @@ class Past:
         raise self.too_old(f"revision {revision}")
 
     def cursor_before(self, revision: int) -> Cursor:
-        """Return a cursor at the newest state that is kept and is not after this revision."""
+        """Return a cursor at the newest state that is kept from before this revision was made.
+
+        A snapshot that has the revision may also have later commands of state machines, or tokens.
+        So it is used only if there is no earlier one.
+        """
         archive = self.archive_with(revision)
-        base = [each for each in archive.contents["bases"] if each["revision"] <= revision][-1]
+        oldest, *others = archive.contents["bases"]
+        base = [oldest, *(each for each in others if each["revision"] < revision)][-1]
         return Cursor(archive, base, self.progress)
+
+    def has_commands_at(self, revision: int) -> bool:
+        """Return whether state machines may have run commands while the store had this revision."""
+        cursor = self.changes_after(revision, [], lambda _: None)
+        if cursor.archive.reach == revision and cursor.replay.has_machines:
+            return True  # the commands before the oldest snapshot are unknown
+        cursor.advance(revision + 1)
+        return cursor.replay.commands > 0
 
     def state_at(self, revision: int) -> Replay:
         """Return the state that the store had at a revision. Raise RequestError if it had none."""
