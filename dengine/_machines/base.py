@@ -63,6 +63,9 @@ class Attachment:
 attachments: dict[int, Attachment] = {}  # keyed by id(), as machines need not be hashable
 # This stands in for the attachment of a machine that no node has used, as in a unit test.
 UNATTACHED = Attachment(b"", frozenset())
+# By id() of a machine with its own `load`, the id() of each argument of its constructor. These
+# objects belong to the application, so an undo does not reset them; see initial.py.
+arguments: dict[int, set[int]] = {}
 
 
 def attachment(machine: Machine) -> Attachment:
@@ -90,6 +93,18 @@ class Machine:
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
         sources.remember(cls)
+
+    if not TYPE_CHECKING:  # type checkers must go on using the signature of `__init__`
+
+        def __new__(cls, *args, **named):
+            create = super().__new__
+            # `object` rejects arguments, which is right only if no constructor takes them.
+            is_taken = create is object.__new__ and cls.__init__ is not object.__init__
+            self = create(cls) if is_taken else create(cls, *args, **named)
+            if (args or named) and cls.load is not Machine.load:
+                arguments[id(self)] = {*map(id, args), *map(id, named.values())}
+                weakref.finalize(self, arguments.pop, id(self)).atexit = False
+            return self
 
     @property
     def now(self) -> datetime:

@@ -5,7 +5,8 @@ attributes would not do either: a closure, a view or a lookup table would still 
 originals. So each object stays, and gets its first contents back.
 
 That is done for the machine, for standard containers, and for the objects of classes in the
-machine's modules. Any other object, and any global of those modules, may belong to the application.
+machine's modules. Any other object may belong to the application, and so do the globals of those
+modules and the arguments of the constructor.
 """
 
 from __future__ import annotations
@@ -14,12 +15,13 @@ import sys
 from collections import deque
 from collections.abc import Collection, Iterator
 from contextlib import suppress
+from functools import cached_property
 from itertools import chain
 from operator import is_
-from types import MemberDescriptorType
+from types import MemberDescriptorType, SimpleNamespace
 from typing import Any
 
-from dengine._machines.base import Machine
+from dengine._machines.base import Machine, arguments
 from dengine._model.interrupts import pass_interrupt
 from dengine._values.records import SCALARS
 
@@ -32,6 +34,7 @@ class Contents:
     def __init__(self, holder: Any, modules: Collection[str]) -> None:
         self.holder = holder
         is_own = type(holder).__module__ in modules and not isinstance(holder, type)
+        is_own |= type(holder) is SimpleNamespace
         # A subclass of the application may have given the methods of a container another meaning.
         self.kind: Any = next(
             each
@@ -49,8 +52,7 @@ class Contents:
         return [] if self.kind is object else [*self.kind.__iter__(self.holder)]
 
     def members(self) -> Iterator[object]:
-        fixed = self.holder if type(self.holder) is tuple else ()
-        return chain(fixed, self.items, (self.attributes or {}).values(), self.slots.values())
+        return chain(self.items, (self.attributes or {}).values(), self.slots.values())
 
     def restore(self) -> None:
         holder, kind, items = self.holder, self.kind, self.items
@@ -80,18 +82,24 @@ class Original:
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
         self.is_used = False
+        self.assigned: dict[str, object] = {}  # what the application has assigned later on
         self.seen = vars(machine).copy()  # the runner renews this after its own work
         own = [each for each in type(machine).__mro__ if each not in (Machine, object)]
         modules = {each.__module__ for each in own if issubclass(each, Machine)}
         scopes = [*own, *filter(None, map(sys.modules.get, modules))]
         skipped = {id(value) for scope in scopes for value in vars(scope).values()}
+        skipped.update(arguments.get(id(machine), ()))
         self.contents = [Contents(machine, modules)]
-        for each in self.contents:
-            for member in each.members():
-                if type(member) in SCALARS or id(member) in skipped or isinstance(member, Machine):
-                    continue
-                skipped.add(id(member))
-                self.contents.append(Contents(member, modules))
+        found = [*self.contents[0].members()]
+        for each in found:
+            if type(each) in SCALARS or id(each) in skipped or isinstance(each, Machine):
+                continue
+            skipped.add(id(each))
+            if isinstance(each, tuple):
+                found += each
+            else:
+                self.contents.append(contents := Contents(each, modules))
+                found += contents.members()
 
     def note_assignments(self) -> None:
         """Keep what the application has assigned between commands, which is not state."""
@@ -102,17 +110,25 @@ class Original:
         except Exception as error:
             # Comparing can raise, for example with arrays.
             pass_interrupt(error)
-        first = self.contents[0].attributes
-        assert first is not None
-        for name, value in attributes.copy().items():
-            if name not in seen or seen[name] is not value:
-                first[name] = value
+        self.assigned |= {
+            name: value
+            for name, value in attributes.copy().items()
+            if (name not in seen or seen[name] is not value)
+            and not isinstance(getattr(type(self.machine), name, None), cached_property)
+        }
 
     def load(self, data: bytes) -> None:
         """Call the machine's `load` as at a start."""
         if self.is_used:
+            attributes = vars(self.machine)
+            kept = {
+                name: value
+                for name, value in self.assigned.items()
+                if name in attributes and attributes[name] is value
+            }
             for each in self.contents:
                 each.restore()
+            attributes.update(kept)
         self.is_used = True
         self.machine.load(data)
 

@@ -571,8 +571,10 @@ def reset(machine: Machine, name: str) -> bytes:
             "first, or create a separate object"
         )
     if known.context is not None:
+        used = b"" if type(machine).load is Machine.load else machine.save()
         machine.load(known.initial)
-        if type(machine).load is not Machine.load and machine.save() != known.initial:
+        # Sizes are compared, because equal states can have different pickles.
+        if len(known.initial) < len(used) <= len(machine.save()):
             raise ConfigError(
                 f"the machine {name} has been used, and its `load` does not return it to its "
                 "initial state; create a new object"

@@ -2,10 +2,13 @@
 
 import gc
 import json
+import pickle
 import threading
 import weakref
 from collections import Counter, OrderedDict, defaultdict, deque
-from types import MappingProxyType
+from functools import cached_property
+from types import MappingProxyType, SimpleNamespace
+from typing import NamedTuple
 
 import pytest
 
@@ -78,11 +81,15 @@ class Shelf:
         self.items, self.lock, self.count = items, threading.Lock(), 0
 
 
+class Room(NamedTuple):
+    shelf: Shelf
+
+
 class InHelper(Orders):
-    items = property(lambda self: self.shelves[0].items)
+    items = property(lambda self: self.shop.room.shelf.items)
 
     def __init__(self):
-        self.shelves = (Shelf([]),)
+        self.shop = SimpleNamespace(room=Room(Shelf([])))
 
 
 @pytest.mark.parametrize("kind", [Orders, InSlot, InItself, Lazy, InHelper])
@@ -155,6 +162,63 @@ def test_an_object_whose_load_replaces_its_state_can_be_used_again(tmp_path):
     for item, expected in ("tea", ["tea"]), ("cup", ["tea", "cup"]):
         with dengine.open(tmp_path, machines=machines) as store:
             assert place(store, "", item) == expected
+
+
+class Pickled(Orders):
+    def __init__(self):
+        self.items, self.settings = [], {"items": 1}
+
+    def save(self):
+        return pickle.dumps(vars(self))
+
+    def load(self, data):
+        vars(self).update(pickle.loads(data))
+
+
+def test_an_object_that_saves_a_pickle_can_be_used_again(tmp_path):
+    machines = {"orders": Pickled()}
+    for item, expected in ("green tea", ["green tea"]), ("cup", ["green tea", "cup"]):
+        with dengine.open(tmp_path, machines=machines) as store:
+            assert place(store, item) == expected
+
+
+class Cached(Orders):
+    @cached_property
+    def listed(self):
+        return [*self.items]
+
+    @dengine.command
+    def place(self, item: str) -> None:
+        if not item:
+            raise dengine.Refused("no item")
+        self.items.append(item)
+        vars(self).pop("listed", None)
+
+    @dengine.query
+    def placed(self) -> list[str]:
+        return self.listed
+
+
+def test_undo_does_not_bring_back_what_a_query_has_cached(tmp_path):
+    with dengine.open(tmp_path, machines={"orders": Cached()}) as store:
+        assert place(store, "tea") == ["tea"]
+        store.machine("orders").place("cup")
+        store.snapshot()
+        assert place(store, "") == ["tea", "cup"]
+
+
+def test_undo_leaves_the_arguments_of_the_constructor_alone(tmp_path):
+    shelf, sent = Shelf([]), []
+    with dengine.open(tmp_path, machines={"orders": Connected(sent, other=shelf)}) as store:
+        sent.append("mail")
+        shelf.store = store
+        assert place(store, "tea", "", "") == ["tea"]
+    assert (sent, shelf.store) == (["mail"], store)
+
+
+def test_a_machine_without_a_constructor_takes_no_arguments():
+    with pytest.raises(TypeError, match="argument"):
+        dengine.Machine(1)
 
 
 def test_undo_keeps_what_the_application_has_assigned(tmp_path):
