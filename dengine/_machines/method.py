@@ -164,7 +164,7 @@ class Method:
         self.fields |= {name for each in self.models for name in each.model_fields}
         positions = map(str, range(len(declared)))
         # The shape is announced to the other nodes.
-        parts = shapes.class_fields(types) | shapes.allowed_values(types)
+        parts = shapes.class_fields(types) | shapes.allowed_values(declared, types)
         self.shape = sorted({*positions, *self.fields, *parts})
         self.is_strict = any(map(shapes.rejects_unknown_fields, types))
         self.has_model_defaults = any(

@@ -4,13 +4,14 @@ A command's *shape* lists argument positions, field names, and since release 0.9
 Names alone would miss a new field that has the name of one in another class. A class that only one
 of two shapes has may have been renamed, so it is compared with the classes that only the other has.
 
-Since release 0.11, it also lists the values of enums as CLASS::=VALUE, and those of all `Literal`
-types as Literal::=VALUE. A program that lacks one could not decode it.
+Since release 0.11, it also lists the values that enums and `Literal` types allow, as PLACE::=VALUE.
+The place is an argument's position, or CLASS.FIELD. A program that lacks a value could not decode
+it. One that lists none for a place either ignores that place, or is of an earlier release.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from enum import Enum, Flag
 from typing import Any, Literal, get_args, get_origin
 
@@ -20,12 +21,14 @@ from dengine._values.records import (
     field_names,
     field_types,
     is_model,
+    is_record,
     keys_of,
     members,
-    within,
+    types_in,
 )
 
 SEPARATOR = "::"
+VALUE = "::="
 
 
 def class_fields(kinds: Iterable[object]) -> set[str]:
@@ -38,35 +41,50 @@ def class_fields(kinds: Iterable[object]) -> set[str]:
     }
 
 
-def allowed_values(kinds: Iterable[object]) -> set[str]:
-    """Return the parts of a shape for those of the types that allow only certain values."""
-    found: set[str] = set()
+def allowed_values(arguments: Sequence[object], kinds: Iterable[object]) -> set[str]:
+    """Return the parts of a shape for the types of the arguments, and all `kinds` within them."""
+    places = [(str(position), hint, False) for position, hint in enumerate(arguments)]
     for kind in kinds:
-        if get_origin(kind) is Literal:
-            found.update(["Literal" + SEPARATOR], *map(value_parts, get_args(kind)))
-        elif isinstance(kind, type) and issubclass(kind, Enum):
-            found.update([part_for(kind, "")], *map(value_parts, kind.__members__.values()))
+        if isinstance(kind, type) and field_names(kind) is not None:
+            hints = field_types(kind).items()
+            places += (
+                (f"{kind.__qualname__}.{name}", hint, is_model(kind)) for name, hint in hints
+            )
+    found: set[str] = set()
+    for place, hint, is_in_model in places:
+        for kind in types_in(hint, in_records=False):
+            values = [*get_args(kind)] if get_origin(kind) is Literal else []
+            if isinstance(kind, type) and issubclass(kind, Enum):
+                values += kind.__members__.values()
+                # With `use_enum_values`, a pydantic model holds the plain value.
+                values += [each.value for each in values] * is_in_model
+            found.update(part for value in values for part in value_parts(place, value))
     return found
 
 
-def value_parts(value: object) -> list[str]:
-    """Return the parts that a program may need in its shape to decode this value."""
+def value_parts(place: str, value: object) -> Iterator[str]:
+    """Yield the parts that a program may need in its shape to decode this value."""
     if isinstance(value, Enum):
-        named = [*value] if isinstance(value, Flag) else [value]
-        return [part_for(type(value), f"={each.value!a}") for each in named]
-    return [f"Literal{SEPARATOR}={value!a}"] if type(value) in SCALARS else []
+        for each in value if isinstance(value, Flag) else [value]:
+            yield f"{place}{VALUE}member {each.value!a}"
+    elif type(value) in SCALARS:
+        yield f"{place}{VALUE}{value!a}"
+    else:
+        for key, member in (members(value) or {}).items():
+            if is_record(value):
+                yield from value_parts(f"{type(value).__qualname__}.{key}", member)
+            else:
+                yield from value_parts(place, member)
+                yield from value_parts(place, key) if isinstance(value, Mapping) else ()
 
 
-def has_unknown_value(arguments: object, unknown: Collection[str]) -> bool:
+def has_unknown_value(arguments: Sequence[object], unknown: Collection[str]) -> bool:
     """Return whether the arguments have a value that is among the `unknown` parts of a shape."""
-    if not any(f"{SEPARATOR}=" in part for part in unknown):
-        return False
-    for holder in within(arguments):
-        inner = members(holder) or {}
-        for value in (*inner.values(), *(inner if isinstance(holder, Mapping) else ())):
-            if any(part in unknown for part in value_parts(value)):
-                return True
-    return False
+    return any(VALUE in part for part in unknown) and any(
+        part in unknown
+        for position, value in enumerate(arguments)
+        for part in value_parts(str(position), value)
+    )
 
 
 def part_for(kind: type, key: object) -> str:
@@ -92,8 +110,11 @@ def lacking(shape: Collection[object], other: Collection[str]) -> set[str]:
     """Return the parts of the shape `other` that the program with `shape` lacks."""
     classes = classes_in(shape)
     former_names = classes - classes_in(other)
+    places = {part.partition(VALUE)[0] for part in map(str, shape) if VALUE in part}
 
     def is_lacking(part: str) -> bool:
+        if VALUE in part:
+            return part.partition(VALUE)[0] in places and part not in shape
         name, separator, field = part.partition(SEPARATOR)
         if not separator or name in classes:
             return part not in shape

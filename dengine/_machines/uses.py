@@ -42,7 +42,7 @@ CONSTRUCTION |= {"model_post_init", "model_config", "Config", "_missing_"}
 DECLARATIONS = {"__slots__", "__match_args__", "__doc__"}
 RECORDS = {"BaseModel", "NamedTuple", "SQLModel", "Struct", "dataclass", "define", "frozen"}
 # These look at every field of a record, and those at every entry of a dict.
-DUMPS = {"asdict", "astuple", "fields", "vars", "to_builtins", "model_dump", "model_dump_json"}
+DUMPS = {"asdict", "astuple", "vars", "to_builtins", "model_dump", "model_dump_json"}
 DUMPS |= {"_asdict", "__dict__", "model_fields"}
 LISTINGS = {"items", "keys", "values", "__members__"}
 SELF = "self"
@@ -105,6 +105,7 @@ class Program:
         self.keyed: set[tuple[str, str]] = set()  # the globals that are written as a dict
         self.machine: list[Class] = []
         self.order: dict[Definition, int] = {}
+        self.summaries: dict[tuple[str, str, str], Definition] = {}  # see `summary`
         self.marks = {*MARKS}
         self.bases = {(each.__module__, each.__name__) for each in kind.__mro__}
         own = [each for each in kind.__mro__ if sources.modules.get(each)]
@@ -289,7 +290,12 @@ class Program:
                 new = {*self.meanings(mention, user)} - found
                 found |= new
                 waiting += new
-        return sorted(found, key=lambda each: self.order.get(each, -1))
+        return sorted(found, key=self.rank)
+
+    def rank(self, definition: Definition) -> tuple[int, str]:
+        """Summaries have no place in the source, and are made in no fixed order."""
+        place = self.order.get(definition, -1)
+        return place, ascii(definition.code) if place < 0 else ""
 
     def widen(self, reached: list[Definition]) -> bool:
         """Note the objects that these definitions make or declare. Return whether any is new."""
@@ -334,7 +340,7 @@ class Program:
         is_whole = kind is Kind.GLOBAL or (kind is Kind.PART and mention.detail in LISTINGS)
         if is_whole:
             if name in vars(builtins) and not self.is_defined(module, name):
-                yield from self.summary(name, "", None)  # the module may come to define it
+                yield from self.summary(name, module, None)  # the module may come to define it
             # A dict is mostly used by key, and then a new entry changes no other.
             is_listed = kind is Kind.PART or (module, name) not in self.keyed
             if is_listed and (module, name) in self.registered:
@@ -346,7 +352,10 @@ class Program:
                 if each.name != SELF:
                     operators = sorted({one.name for one in each.operators})
                     yield from self.summary(f"{each.name}<>", each.module, operators)
-        if kind in (Kind.GLOBAL, Kind.VARIABLE, Kind.ATTRIBUTE) and name in DUMPS:
+        is_dump = kind in (Kind.GLOBAL, Kind.VARIABLE, Kind.ATTRIBUTE) and name in DUMPS
+        # Any attribute may be named `fields`, so only a global or a part of one counts.
+        is_dump |= (kind, name) == (Kind.GLOBAL, "fields")
+        if is_dump or (kind, mention.detail) == (Kind.PART, "fields"):
             for each in self.live:
                 yield from self.fields_of(each) if each.is_record else ()
         if kind in (Kind.VARIABLE, Kind.ATTRIBUTE):
@@ -388,9 +397,8 @@ class Program:
 
     def summary(self, name: str, module: str, code: object) -> list[Definition]:
         """Return a definition that stands for no statement, and make it on its first use."""
-        if (module, name) not in self.globals:
-            self.globals[module, name].append(self.add(name, module, code))
-        return self.globals[module, name]
+        key = module, name, ascii(code)
+        return [self.summaries.setdefault(key, Definition(name, module, code, []))]
 
     def classes_named(self, module: str, name: str) -> list[Class]:
         """Return the classes of this name, followed by their bases."""

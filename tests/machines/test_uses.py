@@ -233,6 +233,8 @@ ADDITIONS = {
     "member of an enum": (ENUM, "Kind.A", "B = 2", False),
     "operator": (RECORD, "bool(Box(1))", "def __bool__(self): return False", True),
     "field of a dumped record": (RECORD, "dataclasses.asdict(Box(1))", "more: int = 0", True),
+    "field of a listed record": (RECORD, "dataclasses.fields(Box(1))", "more: int = 0", True),
+    "field beside one named fields": (RECORD, "Box(1).fields", "more: int = 0", False),
     "field": (RECORD, "Box(1).size", "more: int = 0", False),
     "override of a constant": (DERIVED, "Gold().fee()", "RATE = 2", True),
     "override of a method": (DERIVED, "Gold().fee()", "def fee(self): return 0", True),
@@ -256,7 +258,7 @@ def test_an_addition_is_an_edit_if_a_command_would_use_it(program, name):
 
 
 VALUES = Release("""
-import dataclasses, enum, typing, dengine
+import dataclasses, enum, typing, pydantic, dengine
 
 class Kind(enum.Enum):
     CASH = 1
@@ -264,11 +266,16 @@ class Kind(enum.Enum):
 class Right(enum.Flag):
     READ = 1
 
+class Card(pydantic.BaseModel, use_enum_values=True):
+    kind: Kind
+
 @dataclasses.dataclass
 class Payment:
     kinds: dict[Kind, int]
     rights: Right | None = None
+    card: Card | None = None
     way: typing.Literal["post"] = "post"
+    reply: typing.Literal["mail", "none"] = "mail"
 
 class Seats(dengine.Machine):
     @dengine.command
@@ -277,11 +284,19 @@ class Seats(dengine.Machine):
 """)
 
 
-@pytest.mark.parametrize("new", [{"kinds": {2: 1}}, {"rights": 3}, {"way": "mail"}])
+@pytest.mark.parametrize(
+    "new", [{"kinds": {2: 1}}, {"rights": 3}, {"card": {"kind": 2}}, {"way": "mail"}]
+)
 def test_a_new_value_is_rejected_until_every_member_has_it(program, new):
-    additions = ("CASH = 1", "CASH = 1\n    CARD = 2"), ("READ = 1", "READ = 1\n    WRITE = 2")
-    own = program(VALUES.edited(*additions, ('["post"]', '["post", "mail"]')))
-    previous, old = program(VALUES), {"kinds": {1: 2}, "rights": 1}
+    own = program(
+        VALUES.edited(
+            ("CASH = 1", "CASH = 1\n    CARD = 2"),
+            ("READ = 1", "READ = 1\n    WRITE = 2"),
+            ('["post"]', '["post", "mail"]'),
+            ('= "mail"\n', '= "mail"\n    speed: typing.Literal[1, 2] = 2\n'),
+        )
+    )
+    previous, old = program(VALUES), {"kinds": {1: 2}, "rights": 1, "card": {"kind": 1}}
 
     def encode(payment, peer):
         own.known[2] = peer.announcement()
@@ -291,6 +306,28 @@ def test_a_new_value_is_rejected_until_every_member_has_it(program, new):
     assert encode(old | new, own) != encode(old, own) == encode(old, previous)
     with pytest.raises(RequestError, match="not all nodes run a program that has this enum"):
         encode(old | new, previous)
+
+
+def test_classes_of_one_name_in_two_modules_have_a_stable_hash(program, tmp_path, monkeypatch):
+    source = """
+import dataclasses, dengine
+@dataclasses.dataclass
+class Entry:
+    %s: int
+class Seats(%s):
+    def %s(self):
+        return dataclasses.asdict(Entry(1))
+    @dengine.command
+    def pay(self) -> None:
+        self.last = self.first(), self.second()
+"""
+    (tmp_path / "bank.py").write_text(source % ("a", "dengine.Machine", "first"))
+    monkeypatch.syspath_prepend(tmp_path)
+    derived = Release("import bank" + source % ("b", "bank.Seats", "second"))
+    try:
+        assert len({program(derived).code["seats.pay/1"].everything for _ in range(12)}) == 1
+    finally:
+        del sys.modules["bank"]
 
 
 def test_what_a_command_uses_has_the_same_hashes_in_every_release_and_version_of_python(program):
