@@ -99,19 +99,14 @@ class Merger:
         """Match items by the fields that decoding leaves unchanged. The others go last."""
         stored_marks: list[tuple[bytes, ...]] = [()] * len(stored)
         decoded_marks: list[tuple[bytes, ...]] = [()] * len(decoded)
-        in_place = 0
-        for key in decoded[0]:
-            before = [self.encode_plain(item.get(key)) for item in stored]
-            after = [self.encode_plain(item.get(key)) for item in decoded]
-            in_place += before == after
-            more_stored = [(*mark, each) for mark, each in zip(stored_marks, before, strict=True)]
-            more_decoded = [(*mark, each) for mark, each in zip(decoded_marks, after, strict=True)]
+        # A validator may have numbered the items anew, so rising numbers are the weakest evidence.
+        for key in sorted(decoded[0], key=lambda key: is_rising([x.get(key) for x in decoded])):
+            more_stored, more_decoded = (
+                [(*mark, self.encode_plain(x.get(key))) for mark, x in zip(*each, strict=True)]
+                for each in ((stored_marks, stored), (decoded_marks, decoded))
+            )
             if Counter(more_decoded) <= Counter(more_stored):
                 stored_marks, decoded_marks = more_stored, more_decoded
-        # A validator that renumbers the items has not moved them, so a move must explain more
-        # fields than the stored order does.
-        if len(decoded_marks[0]) <= in_place:
-            return stored
         places: dict[tuple[bytes, ...], deque[int]] = defaultdict(deque)
         for place, mark in enumerate(stored_marks):
             places[mark].append(place)
@@ -190,6 +185,10 @@ class Merger:
             for data, alike in equal.items()
             for position, item in enumerate(alike)
         }
+
+
+def is_rising(values: list[Any]) -> bool:
+    return all(type(each) is int for each in values) and values == sorted({*values})
 
 
 def drop_pruned(pair: Pair, hint: object, outer: Steps = ()) -> None:

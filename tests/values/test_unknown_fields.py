@@ -128,6 +128,8 @@ def in_lower_case(lines):
         (lambda lines: in_lower_case(sorted(lines, key=lambda line: line.rank)), "bca"),
         (lambda lines: [line for line in lines if line.rank], "ac"),
         (renumbered, "abc"),
+        (lambda lines: renumbered(sorted(lines, key=lambda x: x.name, reverse=True)), "cba"),
+        (lambda lines: renumbered([line for line in lines if line.name != "B"]), "ac"),
         (in_lower_case, "abc"),
     ],
 )
