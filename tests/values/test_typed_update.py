@@ -2,7 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import FrozenInstanceError, dataclass
 from types import SimpleNamespace
 
 import pytest
@@ -102,6 +102,21 @@ def test_an_exit_of_the_iterable_keeps_its_pairs(store, kind, last):
     with pytest.raises(kind):
         view.update(pairs())
     assert list(view) == (["a", "b"] if last == "b" else ["a"])
+
+
+def test_an_error_that_takes_no_notes_keeps_the_pairs(store):
+    @dataclass(frozen=True)
+    class BadRowError(Exception):
+        pass
+
+    def pairs():
+        yield "a", 1
+        raise BadRowError
+
+    view = store.typed("n/", int)
+    with pytest.raises((BadRowError, FrozenInstanceError)):  # `contextlib` sets its traceback
+        view.update(pairs())
+    assert list(view) == ["a"]
 
 
 def test_a_wrapper_without_private_methods_gets_one_write_for_each_pair(store):

@@ -543,7 +543,8 @@ class AsyncTyped(AsyncTypedBase[T]):
                 if failure is not None:
                     raise failure
             except BaseException as error:
-                error.add_note("The pairs that came before this error may have been written.")
+                with suppress(AttributeError):  # a frozen dataclass takes no notes
+                    error.add_note("The pairs that came before this error may have been written.")
                 # The iterable may have taken its pairs out of a queue, so they are written even
                 # after an exit or an interrupt. A failure of that write must not cancel these.
                 try:
