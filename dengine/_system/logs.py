@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import functools
 import logging
 import os
 import re
@@ -145,7 +146,8 @@ def log_now(logger: logging.Logger, level: int, texts: list[str]) -> None:
 
 
 def reaches_server_log(logger: logging.Logger) -> bool:
-    return HANDLER in _handlers_of(logger) and sys.stderr is sys.__stderr__ is not None
+    has_handler = any(isinstance(each, StderrHandler) for each in _handlers_of(logger))
+    return has_handler and sys.stderr is sys.__stderr__ is not None
 
 
 def _handlers_of(logger: logging.Logger) -> list[logging.Handler]:
@@ -223,8 +225,14 @@ class StderrHandler(logging.Handler):
 
 
 FORMATTER = LineFormatter()
-HANDLER = StderrHandler()
-HANDLER.setFormatter(FORMATTER)
+
+
+@functools.cache
+def server_handler() -> StderrHandler:
+    """Only a server makes one. Under gevent, an unused handler fails when it is freed at exit."""
+    handler = StderrHandler()
+    handler.setFormatter(FORMATTER)
+    return handler
 
 
 def setup(level: str | None = None, node_id: int = 0) -> str:
@@ -239,7 +247,7 @@ def setup(level: str | None = None, node_id: int = 0) -> str:
     FORMATTER.node = node_id
     logger = logging.getLogger("dengine")
     logger.setLevel(name.upper())
-    logger.addHandler(HANDLER)  # idempotent
+    logger.addHandler(server_handler())  # idempotent
     return name
 
 

@@ -318,7 +318,7 @@ def server(monkeypatch):
     monkeypatch.setitem(sys.modules, "dengine._server.service", module)
     monkeypatch.setattr("dengine._server.service", module, raising=False)
     yield module
-    logs.logging.getLogger("dengine").removeHandler(logs.HANDLER)
+    logs.logging.getLogger("dengine").removeHandler(logs.server_handler())
 
 
 def test_serve_passes_on_configuration_and_log_level(server):
