@@ -16,6 +16,7 @@ from cachelib.serializers import BaseSerializer
 from dengine._api.many import Progress
 from dengine._connect import Url
 from dengine._model.interrupts import pass_interrupt
+from dengine._system.reasons import reason
 from dengine._values.codecs import Codec
 from dengine.cache import MAX_BYTES
 from dengine.contrib._backend import warn_once
@@ -84,7 +85,7 @@ class DengineCache(CacheBackend, BaseCache):
             return self._dumps(value)
         except Exception as error:
             pass_interrupt(error)
-            self._call(FrameworkCache.reject, key, error)
+            self._call(FrameworkCache.reject, key, reason(error))
             return None
 
     def _ttl(self, timeout: Timeout) -> int | None:
@@ -117,7 +118,8 @@ class DengineCache(CacheBackend, BaseCache):
         try:
             return self._call(FrameworkCache.try_add, key, value, self._ttl(timeout))
         except ArgumentError as error:
-            self._call(FrameworkCache.warn, error.__cause__ or error)  # the cause names no key
+            # The encoder's own error names no part of the key.
+            self._call(FrameworkCache.warn, reason(error.__context__ or error))
             return False
 
     def delete(self, key: str) -> bool:

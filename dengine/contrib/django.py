@@ -156,8 +156,9 @@ class DengineCache(CacheBackend, BaseCache):
         key = self.make_and_validate_key(key, version)
         try:
             return self._call_or(False, FrameworkCache.try_add, key, value, self._ttl(timeout))
-        except ArgumentError as error:  # Django expects pickle's own errors
-            raise error.__cause__ or error from None
+        except ArgumentError:
+            PICKLE.dumps(value)  # Django expects pickle's own error, which this raises again
+            raise
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         key = self.make_and_validate_key(key, version)

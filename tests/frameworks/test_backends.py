@@ -38,7 +38,7 @@ job_runs = queue.Queue()
 def test_the_key_of_a_refused_value_is_not_logged(url, caplog):
     cache = cachelib.DengineCache(url)
     assert not cache.set("s3cret", threading.Lock())
-    assert not cache.add("s3cret", threading.Lock())
+    assert not cache.add("s3cret/page", threading.Lock())
     assert "is not cached" in caplog.text
     assert "s3cret" not in caplog.text
 
@@ -426,6 +426,13 @@ def test_django_redis_47_a_timeout_of_none_is_forever_and_0_is_now(url):
     cache.set("default", 1)
     cache.set("now", 1, 0)
     assert cache.get_many(["forever", "default", "now"]) == {"forever": 1}
+
+
+@pytest.mark.parametrize("method", ["add", "set"])
+def test_django_gets_the_error_of_pickle(url, method):
+    with pytest.raises(TypeError, match="cannot pickle") as raised:
+        getattr(django.DengineCache(url, {}), method)("key", threading.Lock())
+    assert type(raised.value) is TypeError
 
 
 def test_django_get_many_answers_each_spelling_of_a_key(url):
