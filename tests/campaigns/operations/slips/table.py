@@ -186,10 +186,12 @@ def replace_old_copy(site):
 
 @slip
 def replace_other_cluster(site, other):
-    """A foreign directory is refused as not empty."""
+    """A foreign directory is refused by the command if it asks that node, or else by the leader."""
     site.put_back(3, other.old_copy(3))
     site.up(3)
-    site.member("replace", 3, status=1, says="is not empty")
+    eventually("node 3 serves", lambda: site.health(3), WAIT_S)
+    site.member("replace", 3, status=2, says="different clusters")
+    site.run("member", "replace", 3, "--health", site.ports(1, 2), status=1, says="is not empty")
     site.replace(3)
 
 
