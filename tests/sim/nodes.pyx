@@ -267,9 +267,8 @@ cdef class Nodes(Events):
             self.finish(node)
         node.driver.core.flusher.run_inline()   # as its thread does before exiting
         self.checks.on_meta_synced(i)
-        # A disk that has filled up between the two copies leaves the second to the next start.
         self.checks.check_meta_copies(
-            i, i in self.broken or is_disk_full(<int>node.driver.core.log.sync_state.stuck))
+            i, i in self.broken, is_disk_full(<int>node.driver.core.log.sync_state.stuck))
         for work in node.works:
             work.close()
         try:
