@@ -7,7 +7,6 @@ import pytest
 from dengine._core.base.interfaces import Status
 from tests.core.clusters import followers, wait_for
 from tests.sim.history import OK
-from tests.sim.run import PAGE
 
 NO_SPACE = Status.NO_SPACE
 MB = 1 << 20
@@ -81,30 +80,6 @@ def test_copy_on_write_on_a_full_disk_stops_no_node(make, nodes):
     assert c.run_until(c.settled, 5 * SECOND)
     again = c.put(leader, b"k", b"x")
     assert c.run_until(lambda: again.status == OK, SECOND)
-
-
-def test_node_stops_and_starts_after_its_disk_filled_between_the_copies_of_its_hard_state(make):
-    c = make(1, strategy=1)
-    written = c.put(0, b"k", b"v")
-    assert c.run_until(lambda: written.status == OK, SECOND)
-
-    def copies_differ():
-        meta = c.nodes[0].disk.durable("/node/meta")
-        return meta[:PAGE] != meta[PAGE:]
-
-    c.kill(0)
-    c.boot(0)
-    assert c.run_until(copies_differ, SECOND), "the first copy of the new term is saved"
-    c.fill(0, 0)
-    c.copy(0)
-    c.run_for(SECOND)
-    c.stop(0)
-    assert copies_differ()
-    c.free(0)
-    c.boot(0)
-    assert not copies_differ()
-    assert c.run_until(c.settled, 5 * SECOND)
-    assert c.items(0) == {b"k": b"v"}
 
 
 @pytest.mark.parametrize("nodes", [1, 3])

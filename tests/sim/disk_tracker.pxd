@@ -57,7 +57,7 @@ cdef class DiskTracker:
                            bint stable) except -1
     cdef int on_rejoin(self, int node, uint64_t term) except -1  # it lost its hard state
     cdef int on_meta_synced(self, int node) except -1  # a slot may have become durable
-    cdef int check_meta_copies(self, int node, bint broken, bint full) except -1  # at a clean stop
+    cdef int check_meta_copies(self, int node, bint broken) except -1  # no save is in progress
     cdef int record_loss(self, int node, uint64_t after) except -1
     cdef bint contains(self, const Words *w, uint64_t index, uint64_t entry) noexcept
     cdef uint64_t first_lost_commit(self, int node) noexcept

@@ -235,7 +235,9 @@ cdef class DiskTracker:
             return 0
         for i in range(2):
             slot = <const MetaSlot *>(f.stable + i * PAGE)
-            if is_intact(slot) and (best == NULL or slot.sequence > best.sequence):
+            if slot.crc == crc32c(<const char *>slot + META_CRC_FROM,
+                                  sizeof(MetaSlot) - META_CRC_FROM, 0) and slot.format and (
+                    best == NULL or slot.sequence > best.sequence):
                 best = slot
         if best == NULL:
             raise Violation(f"node {node + 1} has no valid durable copy of its hard state")
@@ -251,23 +253,12 @@ cdef class DiskTracker:
                 self.full_votes.put(best.term << 16 | h, best.vote)
         return 0
 
-    cdef int check_meta_copies(self, int node, bint broken, bint full) except -1:
+    cdef int check_meta_copies(self, int node, bint broken) except -1:
         """Check that both copies of the hard state are equal, so that either can be lost."""
         cdef File *f = file_named(self.disks[node], self.meta_paths[node])
-        if f == NULL or broken or memcmp(f.stable, f.stable + PAGE, sizeof(MetaSlot)) == 0:
-            return 0
-        cdef const MetaSlot *first = <const MetaSlot *>f.stable
-        cdef const MetaSlot *second = <const MetaSlot *>(f.stable + PAGE)
-        # A disk that fills up in the middle of a save leaves the second copy intact but older.
-        if not (full and is_intact(first) and is_intact(second)
-                and first.sequence > second.sequence):
+        if f != NULL and not broken and memcmp(f.stable, f.stable + PAGE, sizeof(MetaSlot)):
             raise Violation(f"node {node + 1}: the two copies of its hard state differ at rest")
         return 0
-
-
-cdef bint is_intact(const MetaSlot *slot) noexcept:
-    return slot.format != 0 and slot.crc == crc32c(<const char *>slot + META_CRC_FROM,
-                                                   sizeof(MetaSlot) - META_CRC_FROM, 0)
 
 
 cdef bint has_durable_name(const State *d, const File *f) noexcept:

@@ -3,7 +3,7 @@ from libc.errno cimport EIO
 from libc.stdint cimport int64_t, uint64_t
 
 from dengine._core.base.interfaces cimport JOB_META, UNKNOWN, Job, Outcome, Waiter
-from dengine._core.disk.jobs cimport is_disk_full, refresh_mark
+from dengine._core.disk.jobs cimport refresh_mark
 from dengine._core.disk.worker cimport JOBS, Ring
 from dengine._core.node.open cimport open_with
 from dengine._core.raft.messages cimport LEADER
@@ -267,8 +267,7 @@ cdef class Nodes(Events):
             self.finish(node)
         node.driver.core.flusher.run_inline()   # as its thread does before exiting
         self.checks.on_meta_synced(i)
-        self.checks.check_meta_copies(
-            i, i in self.broken, is_disk_full(<int>node.driver.core.log.sync_state.stuck))
+        self.checks.check_meta_copies(i, i in self.broken)
         for work in node.works:
             work.close()
         try:
