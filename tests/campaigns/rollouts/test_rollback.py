@@ -131,9 +131,11 @@ def test_node_is_not_ready_until_its_machines_have_caught_up(nodes, monkeypatch,
             await call(nodes, 1, "pad", "")
             for i in (1, 2):
                 nodes.handle(i)._runner.agreement.send_state = asyncio.Event().wait
-            await nodes.stop(3)
+            # A node that closes saves its state, and would not have to run the command again.
+            await nodes.kill(3)
             await nodes.start(3, padding.edited(("WIDTH = 1", "WIDTH = 0")))
-            node = nodes.handle(3)._node
+            node, agreement = nodes.handle(3)._node, nodes.handle(3)._runner.agreement
+            await until("it has asked for another node's state", lambda: agreement.requested_for)
             await until("it follows a leader", lambda: node.is_replica() or node.is_primary())
             assert node.is_ready() == (wait_s == 0)
             await restart(nodes, 3, padding)
