@@ -21,7 +21,6 @@ import asyncio
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Collection
-from contextlib import suppress
 from enum import Enum, auto
 from typing import Any, Final, Generic, Protocol, TypeVar
 
@@ -163,11 +162,16 @@ class GetGroups(Groups[bytes, bytes | None]):
 
     async def refresh_settings(self, client: Sender) -> Alone:
         self.settings_expire = monotonic() + SETTINGS_CACHE_S
-        with suppress(TransportError, Error):
+        try:
             if (response := await client._attempt(LIMITS)) is None:
                 self.settings_expire = 0.0
             elif is_result(response, LIMITS):
                 self.settings = decode(LIMITS, response)
+        except (TransportError, Error):
+            # The handshakes of a client's first burst can delay the response. No group forms
+            # without it, so the client asks again after the same pause as for a failed group.
+            if self.settings is DEFAULTS:
+                self.pause, self.settings_expire = PAUSE_CALLS, 0.0
         return ALONE
 
     async def request(

@@ -116,6 +116,25 @@ def test_weaker_default_of_the_node_is_kept(node_port):
     run(main())
 
 
+def test_late_settings_delay_grouping_no_longer_than_a_late_group(node, monkeypatch):
+    async def main():
+        async with Recording(f"127.0.0.1:{node.http}") as client:
+            await client.update({key: key for key in KEYS})
+            assert await client.read() == KEYS
+            with paused(node.process.pid), monkeypatch.context() as patch:
+                patch.setattr("dengine.client._tasks.FIRST_WAIT_S", 0.01)
+                client.paths.clear()
+                gets = client.read()
+                await until("each get is sent alone", lambda: len(client.paths) > len(KEYS))
+            assert await gets == KEYS
+            assert client.paths.count("/limits") == 1
+            for groups in (0, 1):  # the first gets ask for the settings again
+                assert await client.read() == KEYS
+                assert client.groups() == groups
+
+    run(main())
+
+
 def test_get_does_not_join_a_group_that_was_sent(node):
     async def main():
         async with busy_client(node.http) as client:
