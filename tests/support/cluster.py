@@ -115,17 +115,37 @@ def get(port: int, key: str, consistency: str | None = None, timeout: float = 10
 _recent_ports: deque[int] = deque()
 
 
-def free_ports(count: int) -> list[int]:
-    """Return free ports, none that this xdist worker returned recently or that another may return.
+def port_share(worker: int, workers: int) -> dict[str, str]:
+    """Return the environment that gives one of several concurrent processes its own ports.
+
+    A port is still free until its node has started, so two processes could choose the same one.
+    """
+    return {"TEST_PORT_SHARE": f"{worker} {workers}"}
+
+
+def own_ports() -> range:
+    """Return this process's ports. They are contiguous, since `dengine init` takes the next ones.
 
     They are below the ephemeral range, so no outgoing connection takes one while a node is down.
     """
+    ports = range(15_000, 32_000)
+    of_campaign = os.environ.get("TEST_PORT_SHARE", "0 1").split()
+    of_xdist = (
+        os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"),
+        os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"),
+    )
+    for worker, workers in (of_campaign, of_xdist):
+        size = len(ports) // int(workers)
+        ports = ports[int(worker) * size :][:size]
+    return ports
+
+
+def free_ports(count: int) -> list[int]:
+    """Return free ports, none that this process returned recently or that another may return."""
     found: list[int] = []
-    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-    share = 17_000 // workers  # contiguous, because `dengine init` also takes the next ports
+    ports = own_ports()
     while len(found) < count:
-        port = 15_000 + worker * share + random.SystemRandom().randrange(share)
+        port = random.SystemRandom().choice(ports)
         with socket.socket() as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
@@ -135,7 +155,7 @@ def free_ports(count: int) -> list[int]:
         if port not in _recent_ports:
             _recent_ports.append(port)
             found.append(port)
-        if len(_recent_ports) > share // 2:  # or a long run would use up its share
+        if len(_recent_ports) > len(ports) // 2:  # or a long run would use up its share
             _recent_ports.popleft()
     return found
 

@@ -51,17 +51,22 @@ from tests.campaigns.mutants.plant import python_mutants
 from tests.campaigns.mutants.table import MUTANTS
 from tests.conftest import DEBUGGED
 from tests.support.builds import PLANTED, PLANTED_PYTHON, ROOT, build_apart, source_files
+from tests.support.cluster import port_share
 
 MIN_KILL_RATE = 0.95
 TIMEOUT_S = 900.0
 QUICK_S = 10.0  # Some mutants take minutes, which is too slow for CI.
 TIMINGS = ROOT / "tests/campaigns/mutants/timings.json"  # seconds, by the mutant's number
 PROGRESS = ROOT / "build" / "mutants.json"  # for --resume
+WORKERS = len(os.sched_getaffinity(0))
+# A test that failed because another process took its port would count as a kill.
+UNUSED_PORTS = [port_share(worker, WORKERS) for worker in range(WORKERS)]
 
 
 def python(tree: Path, mutant: int, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Run Python, and kill the nodes that it leaves behind. Raise TimeoutExpired if it hangs."""
-    env = {**os.environ, "DENGINE_MUTANT": str(mutant), "PYTHONHASHSEED": "0"}
+    ports = UNUSED_PORTS.pop()
+    env = {**os.environ, **ports, "DENGINE_MUTANT": str(mutant), "PYTHONHASHSEED": "0"}
     env["PYTHONPATH"] = str(tree)  # or a test's subprocess in another folder imports the checkout
     if "pytest" in arguments:  # a test that expects an InvariantError would kill every mutant
         env["DENGINE_INVARIANTS"] = "1"
@@ -79,6 +84,7 @@ def python(tree: Path, mutant: int, *arguments: str) -> subprocess.CompletedProc
         finally:
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
+            UNUSED_PORTS.append(ports)
     return subprocess.CompletedProcess(process.args, process.returncode, output)
 
 
@@ -210,7 +216,7 @@ def main() -> int:
     if not a.some and not baseline_passes(tree, 20 if seeds else 0, tests):
         return 1
     print(f"  n  {'mutant':76}  seeds  killed by")
-    with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:
+    with ThreadPoolExecutor(WORKERS) as pool:
         results = pool.map(lambda n: run_mutant(tree, n, seeds, MUTANTS[n].tests), left)
         for number, row in zip(left, results, strict=True):
             rows[number] = row

@@ -33,14 +33,14 @@ from contextlib import suppress
 from itertools import count
 
 from tests.campaigns.threads.run import plan_of
-from tests.support.cluster import ROOT
+from tests.support.cluster import ROOT, port_share
 from tests.support.results import print_result
 
 
-def run_seed(seed: int) -> tuple[int, str]:
+def run_seed(seed: int, ports: dict[str, str]) -> tuple[int, str]:
     """Return the number of steps that the threads completed, and the violations."""
     # The debug allocator overwrites freed memory.
-    environment = os.environ | {"PYTHONPATH": str(ROOT), "PYTHONMALLOC": "debug"}
+    environment = os.environ | ports | {"PYTHONPATH": str(ROOT), "PYTHONMALLOC": "debug"}
     with tempfile.TemporaryDirectory() as directory, tempfile.TemporaryFile("w+") as errors:
         process = subprocess.Popen(
             [sys.executable, "-m", "tests.campaigns.threads.run", str(seed), directory],
@@ -72,19 +72,19 @@ def main() -> None:
     candidates = count(options.first)
     turns, totals = count(), Counter(runs=0, steps=0, violations=0)
 
-    def work() -> Counter[str]:
+    def work(worker: int) -> Counter[str]:
         own: Counter[str] = Counter()
         while time.monotonic() < end and (options.minutes or next(turns) < options.seeds):
             seed = next(each for each in candidates if options.only in str(plan_of(each)))
-            steps, violations = run_seed(seed)
+            steps, violations = run_seed(seed, port_share(worker, options.workers))
             own.update(runs=1, steps=steps, violations=bool(violations))
             if violations:
                 print(violations, flush=True)
         return own
 
     with ThreadPoolExecutor(options.workers) as threads:
-        for each in [threads.submit(work) for _ in range(options.workers)]:
-            totals.update(each.result())
+        for each in threads.map(work, range(options.workers)):
+            totals.update(each)
     print_result({"seeds": f"{options.first} to {next(candidates) - 1}", **totals})
     sys.exit(totals["violations"] > 0)
 
