@@ -47,19 +47,20 @@ Quorum(S, c) == Majority(S, c.new) /\ (c.old = {} \/ Majority(S, c.old) \/ Varia
 Noop(T) == Len(llog[T]) + 1 - Cardinality({i \in 1..Len(llog[T]) : llog[T][i].t = T})   \* the first entry of T
 
 Forming == [t |-> 1, c |-> [old |-> {}, new |-> First]]
+\* The first entry is committed, although one voter, the leader or not, has it only in memory.
 Init ==
-  \E l \in First :
+  \E l, late \in First :
     /\ term = [n \in Nodes |-> IF n \in First THEN 1 ELSE 0]
     /\ log = [n \in Nodes |-> IF n \in First THEN <<Forming>> ELSE <<>>]
     /\ old = [n \in Nodes |-> {}]
-    /\ synced = [n \in Nodes |-> IF n \in First \ {l} THEN 1 ELSE 0]
+    /\ synced = [n \in Nodes |-> IF n \in First \ {late} THEN 1 ELSE 0]
     /\ role = [n \in Nodes |-> IF n = l THEN "l" ELSE "f"]
     /\ marked = [n \in Nodes |-> FALSE]
     /\ target = [n \in Nodes |-> 0] /\ start = [n \in Nodes |-> 0]
     /\ votes = [T \in Terms |-> [n \in Nodes |-> IF T = 1 /\ n \in First THEN <<l, FALSE>> ELSE <<>>]]
     /\ leader = [T \in Terms |-> IF T = 1 THEN l ELSE None]
     /\ llog = [T \in Terms |-> IF T = 1 THEN <<Forming>> ELSE <<>>]
-    /\ acks = [T \in Terms |-> [n \in Nodes |-> IF T = 1 /\ n \in First \ {l} THEN 1 ELSE 0]]
+    /\ acks = [T \in Terms |-> [n \in Nodes |-> IF T = 1 /\ n \in First \ {late} THEN 1 ELSE 0]]
     /\ com = [T \in Terms |-> IF T = 1 THEN 1 ELSE 0]
     /\ power = 0 /\ kill = 0 /\ changes = 0
 

@@ -63,6 +63,7 @@ class Event:
 class Trace:
     seed: int
     leader: int  # of the first term
+    late: int  # the voter that synced the first entry last
     events: list[Event] = field(default_factory=list)
     logs: list[list[int]] = field(default_factory=list)  # at the end: terms, by node
 
@@ -87,20 +88,23 @@ class Node:
 class Recorder:
     def __init__(self, cluster: Cluster, seed: int) -> None:
         self.c = cluster
-        self.trace = Trace(seed, cluster.leader() + 1)
+        leader = cluster.leader()
+        first = [Seen(*observe.observe(node)) for node in cluster.nodes[:VOTERS]]
+        # If all voters have synced by now, it does not matter which one was last.
+        (late,) = [i for i, seen in enumerate(first) if not seen.durable] or [leader]
+        self.trace = Trace(seed, leader + 1, late + 1)
         self.nodes = [Node() for _ in cluster.nodes]
         self.configs: dict[tuple[int, int], tuple[frozenset[int], frozenset[int]]] = {}
         self.acting = (frozenset[int](), frozenset(range(1, VOTERS + 1)))  # a leader's newest
         self.commit: dict[int, int] = {1: 1}  # by term
         for i in range(VOTERS):
             self.nodes[i] = Node(term=1, log=[1], settled_index=1)
-        leader = cluster.leader()
-        self.nodes[leader].role, self.nodes[leader].flushed = "l", False
+        self.nodes[leader].role, self.nodes[leader].flushed = "l", late != leader
         self.note_configs(leader)
         self.nodes[leader].settled_index = cluster.states()[leader]["last"]
         self.proposes(leader, self.nodes[leader].settled_index)
         for i in sorted(range(VOTERS), key=lambda i: i == leader):
-            self.see(i, Seen(*observe.observe(cluster.nodes[i])))
+            self.see(i, first[i])
         # The nodes were observed only after all these events, not between them.
         self.trace.events = [replace(event, seen=()) for event in self.trace.events]
 

@@ -4,7 +4,7 @@
    See trace.py. *)
 EXTENDS dengine
 
-CONSTANT Trace          \* [leader, events, logs]
+CONSTANT Trace          \* [leader, late, events, logs]
 VARIABLE i              \* its next event
 
 event == Trace.events[i]
@@ -34,7 +34,7 @@ Matches(n, seen) ==
 AtEnd == /\ \A n \in Nodes : [j \in 1..Len(log'[n]) |-> log'[n][j].t] = Trace.logs[n]
          /\ Complete'
 
-TraceInit == Init /\ i = 1 /\ role[Trace.leader] = "l"
+TraceInit == Init /\ i = 1 /\ role[Trace.leader] = "l" /\ synced[Trace.late] = 0
 TraceNext ==
   /\ i <= Len(Trace.events)
   /\ Act(event)

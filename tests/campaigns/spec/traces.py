@@ -9,7 +9,7 @@ trace, such as a commit without acknowledgements, at exactly the falsified event
 The traces are those of MemFirst clusters. The specification therefore allows what the code does:
 
 - A no-op reaches the disk some time after the election, and before any later entry. The first entry
-  need not be on the first leader's disk.
+  is committed before it is on the disk of the last voter, which may be the leader.
 - A recovering node may have stale information about its leader's log. It must still wait for the
   no-op.
 - A node may hear of a term that no node has saved.
@@ -54,7 +54,7 @@ def literal(value: Any) -> str:
     if isinstance(value, Trace):
         events = ",\n  ".join(map(literal, value.events))
         return (
-            f"[leader |-> {value.leader}, logs |-> {literal(value.logs)}, "
+            f"[leader |-> {value.leader}, late |-> {value.late}, logs |-> {literal(value.logs)}, "
             f"events |-> <<\n  {events}>>]"
         )
     return str(int(value))
