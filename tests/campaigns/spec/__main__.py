@@ -5,7 +5,7 @@
 The complete specification must hold, and each variant without a rule ("Variant" in the modules)
 must produce a violation. The exit status is 1 otherwise, and 2 if Java is missing.
 
-With the traces, `make spec` takes about 80 minutes on two cores. The variants are listed in
+With the traces, `make spec` takes up to two hours on two cores. The variants are listed in
 `CHECKS`.
 
 dengine.tla covers elections, replication, recovering nodes and membership over an unreliable
