@@ -7,7 +7,7 @@ from importlib import resources
 from pathlib import Path
 
 HERE = Path(__file__).parent
-TLC_S = 7200.0  # ends a hang; the largest check has 17 million states
+TLC_S = 3600.0
 HEAP = "-Xmx6g"
 DEPTH = 80  # steps of a random walk
 
