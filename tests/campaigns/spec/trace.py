@@ -90,8 +90,10 @@ class Recorder:
         self.c = cluster
         leader = cluster.leader()
         first = [Seen(*observe.observe(node)) for node in cluster.nodes[:VOTERS]]
+        unsynced = [i for i, seen in enumerate(first) if not seen.durable]
+        assert len(unsynced) <= 1, "the first entry was committed before a majority had synced it"
         # If all voters have synced by now, it does not matter which one was last.
-        (late,) = [i for i, seen in enumerate(first) if not seen.durable] or [leader]
+        late = unsynced[0] if unsynced else leader
         self.trace = Trace(seed, leader + 1, late + 1)
         self.nodes = [Node() for _ in cluster.nodes]
         self.configs: dict[tuple[int, int], tuple[frozenset[int], frozenset[int]]] = {}
